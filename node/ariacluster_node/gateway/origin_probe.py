@@ -87,10 +87,11 @@ class HttpOriginProbe(OriginProbe):
             return None
         session = OriginSession.of(self._network, self._clock, spec, local_servers)
         if not spec.listed:
+            if is_torrent_link(link):
+                return None
             session.check_redirect = _refuse_torrent
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
-            session.check_redirect(link)
             async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:
                 response = await (_request_byte if with_get else _request_headers)(session, link)
                 response.close()

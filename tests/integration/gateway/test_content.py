@@ -510,7 +510,7 @@ GOOD_FILES = {
     "mislabeled.txt": (HTML, b"One sentence."),
     "chance.bin": (BINARY, b"<a " + SMALL),
     "pointer.bin": ("text/plain", b"version 1\nsize 12\n"),
-    "empty.zip": (BINARY, b""),
+    "empty.bin": (BINARY, b""),
     "README.md": ("text/plain", b'<p align="center">Hello</p>\n\n# Title\n'),
     "App.vue": ("text/plain", b"<script setup>\n</script>\n"),
     "drawing.svg": ("image/svg+xml", b'<?xml version="1.0"?>\n<svg><title>A</title></svg>'),
@@ -526,6 +526,13 @@ async def test_good_file_is_kept(node: Node, name: str) -> None:
     media_type, body = GOOD_FILES[name]
     async with scripted(lambda request: file(request, body, {"Content-Type": media_type})) as server:
         await assert_downloads(node, f"{server.url}/{name}", body)
+
+
+async def test_empty_archive_is_kept_only_if_its_server_stores_it(node: Node) -> None:
+    async with scripted(lambda request: file(request, b"")) as server:
+        await assert_downloads(node, f"{server.url}/empty.zip", b"")
+    async with scripted(lambda request: file(request, b"", {"Content-Type": BINARY})) as server:
+        assert "an empty file" in await first_error(node, f"{server.url}/model.zip")
 
 
 @pytest.mark.parametrize("parameter", ['filename="scan-report.html"', "filename*=UTF-8''scan%2Dreport.html"])

@@ -51,8 +51,7 @@ class PageCheck:
             return
         self.is_index |= not is_named and error_pages.is_index(seen.media_type, response.head)
         size = first.size if first else self._spec.size
-        is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)
-        is_page = is_blank or error_pages.is_page(
+        is_page = error_pages.is_page(
             name, seen.media_type, seen.size, response.head, expected_size=size, is_named=is_named
         )
         begins_as_before = first and seen.head and seen.head == first.head
@@ -68,16 +67,8 @@ class PageCheck:
                 # In a Metalink, an error page fails this mirror, because another mirror may have the real file.
                 raise self._error(name, response, seen)
             self.title = self._quote(response, seen)
-        # A folder's page is one of its files, whatever it says, unless the server has made it for this request.
-        is_generated = seen.media_type in error_pages.HTML and (split(link).query or not seen.last_modified)
-        is_stored = self._is_in_folder and not is_generated
-        # A server may name its error page, too, as `download`, or as `error.html` for the link `model.zip`, but attaches none.
-        is_attached = response.headers.get("Content-Disposition", "").lower().startswith("attachment")
-        has_fitting_name = bool(extension_of(name)) and not is_binary(split(link).path)
-        is_known_file = (
-            (is_named and (is_attached or has_fitting_name)) or is_stored or self._spec.can_verify(seen.size)
-        )
-        if not is_known_file and error_pages.is_html(seen.media_type, response.head):
+        is_html = error_pages.is_html(seen.media_type, response.head)
+        if is_html and not self._is_known_file(link, name, response, seen, is_named=is_named):
             self._html_link, self._html_address = link, response.url
 
     def check_whole_page(self, data: bytes) -> None:
@@ -89,6 +80,18 @@ class PageCheck:
             obstacle = stand_ins.find_stand_in(self._html_link, self._html_address, page)
         if obstacle:
             self.obstacle, self.title = obstacle, error_pages.summary_of(data, "text/html")
+
+    def _is_known_file(self, link: str, name: str, response: Response, seen: Version, *, is_named: bool) -> bool:
+        """Return whether an HTML response is the wanted file, whatever it says."""
+        if self._spec.can_verify(seen.size):
+            return True
+        is_generated = seen.media_type in error_pages.HTML and (split(link).query or not seen.last_modified)
+        if self._is_in_folder and not is_generated:
+            return True
+        # An error page may have a name, too, such as `download` or `error.html`. But no server sends it as an attachment.
+        is_attached = response.headers.get("Content-Disposition", "").lower().startswith("attachment")
+        has_fitting_name = bool(extension_of(name)) and not is_binary(split(link).path)
+        return is_named and (is_attached or has_fitting_name)
 
     def _seems_wrong(self, link: str, name: str, response: Response, seen: Version, is_page: bool) -> bool:
         """Return whether the start of a response shows that it is not the file, and set `obstacle` if that is known.
@@ -102,6 +105,9 @@ class PageCheck:
             return True
         if spec.can_verify(seen.size):
             return False
+        if _is_blank(name, response, seen):
+            self.obstacle = Obstacle.EMPTY
+            return True
         has_html = seen.media_type in error_pages.HTML and (is_page or error_pages.begins_with_tag(head))
         if spec.listed:
             # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
@@ -111,11 +117,10 @@ class PageCheck:
             is_page = is_replaced or (is_page and is_binary(name) and not self._is_in_folder)
         elif spec.in_metalink:
             is_page |= has_html and not error_pages.names_page(name)
+        is_markup = has_html or (bool(extension_of(name)) and error_pages.begins_with_tag(head))
         if error_pages.is_playlist(name, head):
             self.obstacle = Obstacle.STREAM
-        elif not (
-            has_html or _is_stored_text(name, seen) or (extension_of(name) and error_pages.begins_with_tag(head))
-        ):
+        elif not (is_markup or _is_stored_text(name, seen)):
             self.obstacle = stand_ins.find_note(link, name, seen.size, head, seen.media_type)
         return is_page or self.obstacle is not None
 
@@ -126,6 +131,16 @@ class PageCheck:
         """Return the words of a response that a message quotes. After its first line, a pointer has only a hash and a size."""
         head = response.head.partition(b"\n")[0] if self.obstacle is Obstacle.POINTER else response.head
         return error_pages.summary_of(head, seen.media_type)
+
+
+def _is_blank(name: str, response: Response, seen: Version) -> bool:
+    """Return whether a response is empty, although the format that its name promises always has some bytes."""
+    if response.extent.size != 0:
+        return False
+    if seen.media_type in error_pages.HTML:
+        return is_binary(name)
+    # A script that fails sends nothing at all. With a date or an ETag, the empty file really lies on the server.
+    return stand_ins.has_signature(name) and not (seen.last_modified or seen.etag)
 
 
 def _is_stored_text(name: str, seen: Version) -> bool:

@@ -71,6 +71,11 @@ _ID_FIELD = re.compile(r"(?:^|&)id=([^&]*)")
 _PLAIN_PATH = re.compile(r"/?(?:[a-z_-]*+(?:\.[a-z]{1,5})?|[\d.]++)/?", re.I)
 
 
+def has_signature(name: str) -> bool:
+    """Return whether a file of this name begins with the signature of a binary format, so that it is neither text nor empty."""
+    return extension_of(name) in _NEVER_TEXT
+
+
 def _asks_for_file(url: Url) -> bool:
     """Return whether a link clearly asks for a file, so that no web page can be the right answer."""
     address = f"{url.path}?{url.query}"
@@ -231,7 +236,7 @@ def find_note(link: str, name: str, size: int, head: bytes, media_type: str = ""
     url, extension, text = split(link), extension_of(name), head.decode(errors="replace")
     has_no_type = extension in ("", *SCRIPTS)
     # The words don't matter if the format can't be text, and the server itself calls the response a text.
-    if extension in _NEVER_TEXT and media_type in OTHER_TEXT and head and "\N{REPLACEMENT CHARACTER}" not in text:
+    if has_signature(name) and media_type in OTHER_TEXT and head and "\N{REPLACEMENT CHARACTER}" not in text:
         return Obstacle.MESSAGE
     if is_api_error(head) and (extension in _TABLES or (has_no_type and _asks_for_file(url))):
         return Obstacle.MESSAGE
