@@ -1,4 +1,4 @@
-"""List a folder on a node that has the tags which its download requires.
+"""List a folder on a node that may run its download: one with the required tags, or the one to which it is pinned.
 
 A tag such as `vpn=yes` may be all that keeps a server from seeing the wrong address, so no other node asks that server.
 The same holds for the setting `torrent_nodes` and a link that seems to lead to a .torrent file.
@@ -35,7 +35,7 @@ class SourceQuery(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, kw_only=True)
 class TaggedSources:
-    """Lists and probes like `lister` and `origin_probe`, but on another node if this one lacks a required tag."""
+    """Lists and probes like `lister` and `origin_probe`, but on another node if this one may not run the download."""
 
     replica: Replica
     node_status: NodeStatuses
@@ -54,7 +54,7 @@ class TaggedSources:
         raise self._no_node(spec)
 
     async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
-        """See `OriginProbe.probe`. Raises `ListingFailed` if no node with the required tags answers."""
+        """See `OriginProbe.probe`. Raises `ListingFailed` if no node that may ask the server answers."""
         if self._may_ask_here(spec):
             return await self.origin_probe.probe(spec, local_servers=local_servers)
         if answer := await self._ask(SourceQuery("probe", spec)):
@@ -75,14 +75,14 @@ class TaggedSources:
             listing.entries.close()
 
     def _may_ask_here(self, spec: TaskSpec) -> bool:
-        if not (spec.tags or self._needs_torrent_node(spec)):
+        if not (spec.node or spec.tags or self._needs_torrent_node(spec)):
             return True
         me = self.replica.state.members.get(self.replica.node_id)
         return me is not None and self._may_ask(me, spec)
 
     def _may_ask(self, member: Member, spec: TaskSpec) -> bool:
         is_barred = self._needs_torrent_node(spec) and not self.replica.state.settings.is_torrent_node(member)
-        return member.may_run(None, spec.tags.items()) and not is_barred
+        return member.may_run(spec.node, spec.tags.items()) and not is_barred
 
     def _needs_torrent_node(self, spec: TaskSpec) -> bool:
         """Return whether the link seems to be that of a .torrent file, which only the `torrent_nodes` may request."""
@@ -91,6 +91,8 @@ class TaggedSources:
         return has_torrent_link and bool(self.replica.state.settings.torrent_nodes)
 
     def _no_node(self, spec: TaskSpec) -> ListingFailed:
+        if spec.node and not spec.tags:
+            return ListingFailed("listing.pinned_node_away", node=self.replica.state.name_of(spec.node))
         needs = [f"{key}={value}" for key, value in sorted(spec.tags.items())]
         if self._needs_torrent_node(spec):
             needs.append(self.replica.state.settings.torrent_nodes)

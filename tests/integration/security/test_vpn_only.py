@@ -16,7 +16,10 @@ VPN = {"vpn": "yes"}
 KEY = "4f1c9a7e2b6d48c0a3e5f7190b2d4c68"
 
 
-async def test_folder_is_listed_and_synced_by_a_node_with_its_tags(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("placement", "refusal"), [({"tags": VPN}, "listing.no_tagged_node"), ({"node": "pi"}, "listing.pinned_node_away")]
+)
+async def test_folder_is_listed_and_synced_by_a_node_that_may_run_it(tmp_path, placement, refusal) -> None:
     async with nodes.cluster(tmp_path, names=["nas", "pi"]) as cluster, serving() as web:
         nas, pi = cluster.nodes
         await ask(nas, "PATCH", "/nodes/pi", {"tags": VPN})
@@ -25,7 +28,7 @@ async def test_folder_is_listed_and_synced_by_a_node_with_its_tags(tmp_path: Pat
         await nas.start("--no-mdns")
         await cluster.whole()
         files = {"a.txt": b"a", "sub/b.txt": b"bb"}
-        request = {"url": web.put_folder("/photos/", files), "defaults": {"tags": VPN, "deliver_to": "pi"}}
+        request = {"url": web.put_folder("/photos/", files), "defaults": placement | {"deliver_to": "pi"}}
         await ask(nas, "POST", "/groups/preview", request | {"detect": True})
         folder = await completed(nas, (await ask(nas, "POST", "/groups", request))["task"])
         assert files_in(pi.downloads / "photos") == files
@@ -38,7 +41,7 @@ async def test_folder_is_listed_and_synced_by_a_node_with_its_tags(tmp_path: Pat
 
         await pi.stop()
         status, problem = await nas.post(f"/groups/{folder['id']}/sync", {})
-        assert (status, problem["detail_code"]) == (422, "listing.no_tagged_node")
+        assert (status, problem["detail_code"]) == (422, refusal)
 
 
 async def test_only_a_torrent_node_fetches_a_torrent_file(tmp_path: Path) -> None:
