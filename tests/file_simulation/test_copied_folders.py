@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 from dataclasses import replace
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -11,6 +11,7 @@ from ariacluster.domain.task import CopyState, Task, TaskState
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.doctor import this_machine
 from ariacluster_node.files.folder_sharing import FolderSharing
+from ariacluster_node.files.mount_watch import MountWatch
 
 from .cases.rounds import LINK, CaseRound, User
 from .cases.table import FILE, Case
@@ -171,6 +172,21 @@ class SharedWithSleeper(Clone):
         assert list(original.on_disk()) == ["first/x", "to-sleeper/x"]
 
 
+class CopiedBackOverOriginal(Clone):
+    """The file with the clone's new id reaches the running original, which must not complete anything under that id."""
+
+    async def _tell(self, original: Folder, other: Folder) -> None:
+        self._copy(original, other)
+        await self._join("c", other)
+        [successor] = other.root.glob(".ariacluster/successor-*")
+        with patch.object(MountWatch, "check", AsyncMock()):
+            shutil.copy(successor, original.root / ".ariacluster")
+            to_clone = await self._add("to-clone", "a", "c")
+            assert self._task(to_clone).state is not TaskState.COMPLETED
+        await self._wait_until_quiet(5)
+        self._assert_on(to_clone, "c")
+
+
 class ReinstalledBeforeItsCopy(Clone):
     """`c` is to get a copy, but loses its data folder first. The user then says that the new node replaces the old one."""
 
@@ -205,6 +221,7 @@ def test_copied_folder_gets_its_own_id() -> None:
         WasTakenForSharedAndBothRestart,
         SharedUntilCopied,
         SharedWithSleeper,
+        CopiedBackOverOriginal,
     ],
 )
 def test_nodes_share_a_folder_only_if_one_has_seen_what_the_other_wrote(story: type[Clone]) -> None:

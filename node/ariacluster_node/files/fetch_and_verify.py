@@ -1,7 +1,7 @@
 """Fetch a task's files from other nodes into this node's download folder, check them, and report the result."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import islice
@@ -48,6 +48,7 @@ from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from ariacluster_node.system.check_meter import CheckMeter, checking
+from ariacluster_node.system.concurrency import in_turns
 
 log = structlog.get_logger()
 
@@ -106,7 +107,7 @@ class CopyFetcher:
         """The bytes that each running transfer had at the last call of `clear_solved_errors`, by task id."""
         self._run_for: set[tuple[str, str, int]] = set()
         """Group id, file name and attempt of each file for which `_run_again` has started a sync."""
-        self.matched_listings: dict[str, tuple[str, ...]] = {}
+        self._matched_listings: dict[str, tuple[str, ...]] = {}
         """By group id, the pages of the last listing for which this folder was seen to have all versions."""
         self._unpublished: dict[str, _Fetched] = {}
         """Files that have arrived but could not be published, by task id. Without this, the next try would hash them again."""
@@ -167,19 +168,44 @@ class CopyFetcher:
         findings = await self._files.survey(task.result.manifest, depth)
         if task.listing is None or not findings.files or findings.losses:
             return findings
-        if depth is Depth.FULL or self.matched_listings.get(task.id) != task.listing.pages:
+        if depth is Depth.FULL or self._matched_listings.get(task.id) != task.listing.pages:
             with suppress(Unavailable):  # No node can send the listing now, so the next check tries again.
-                findings.faults.update(await self._compare_with_listing(task, task.listing.pages))
+                findings.faults.update(await self._compare_with_listing(task))
         return findings
 
-    async def _compare_with_listing(self, group: Task, pages: tuple[str, ...]) -> dict[int, AriaClusterError]:
+    async def outdated_groups(self) -> list[str]:
+        """Return the ids of the groups that are listed as intact in this folder, although it has never had all their files."""
+        outdated = []
+        async for task in in_turns(list(self._replica.state.tasks.values())):
+            copy = task.copy_in(self._files.folder)
+            if task.result and task.listing and copy and copy.state is CopyState.STORED:
+                with suppress(Unavailable):  # No node can send the listing now, so the next check tries again.
+                    if await self._compare_with_listing(task):
+                        outdated.append(task.id)
+        return outdated
+
+    async def check_versions(self, task: Task, numbers: Collection[int]) -> None:
+        """Raise `NotFound` if this folder's damaged copy lacks the listed version of one of these files; of any, if empty."""
+        copy = task.copy_in(self._files.folder)
+        if task.result and task.listing and copy and copy.state is CopyState.DAMAGED:
+            with suppress(Unavailable):  # Without the listing, nothing speaks against the files.
+                for fault in (await self._version_faults(task, numbers)).values():
+                    raise fault
+
+    async def _compare_with_listing(self, group: Task) -> dict[int, AriaClusterError]:
+        """Return the `_version_faults` of all files, and remember if there are none."""
+        assert group.listing is not None
+        self._matched_listings.pop(group.id, None)
+        if not (faults := await self._version_faults(group, ())):
+            self._matched_listings[group.id] = group.listing.pages
+        return faults
+
+    async def _version_faults(self, group: Task, numbers: Collection[int]) -> dict[int, AriaClusterError]:
         """Return the fault of the first file whose listed version this folder has never had, by its number; else nothing."""
-        self.matched_listings.pop(group.id, None)
-        if outdated := await first_outdated(self._files, self.context.read_page, group):
+        if outdated := await first_outdated(self._files, self.context.read_page, group, numbers):
             number, entry = outdated
             node = self._replica.state.name_of(self._replica.node_id)
             return {number: NotFound("file_error.older", name=entry.path, node=node)}
-        self.matched_listings[group.id] = pages
         return {}
 
     async def _keep_copy(self, task: Task) -> None:

@@ -440,9 +440,7 @@ class FolderReconciler:
             is_due = True
             if self._replica.ready and self.mount.may_work:
                 with suppress(AriaClusterError):
-                    self.fetcher.matched_listings.clear()
-                    lacking = await self.mount.sharing.lacking(self._files.folder)
-                    self.enqueue(task.id for task in lacking if task.is_group)
+                    self.enqueue(await self.fetcher.outdated_groups())
                     is_due = False
 
     # -- work -----------------------------------------------------------------------------------------------------
@@ -511,10 +509,10 @@ class FolderReconciler:
                 self._refusals[task_id] = error, self.schedule.now()
             self._delays.postpone(task_id, error)
             # These errors say that the cluster or the task is changing, and nothing about the copy.
-            is_passing = isinstance(error, NotReady | NoLeader | UnknownOutcome)
+            is_transient = isinstance(error, NotReady | NoLeader | UnknownOutcome)
             # A new request, such as one to replace files, may already have removed the cause.
             is_outdated = self._replica.state.tasks.get(task_id, task).spec != task.spec
-            if not (is_passing or is_outdated):
+            if not (is_transient or is_outdated):
                 with suppress(AriaClusterError):
                     await self.fetcher.report_error(task_id, explain(error))
         else:

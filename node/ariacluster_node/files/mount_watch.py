@@ -14,6 +14,7 @@ from ariacluster_node.files.folder_sharing import FolderSharing
 from ariacluster_node.state.keepers import set_folder
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.storage.download_folder import are_related
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.check_schedule import CheckSchedule
 from ariacluster_node.system.concurrency import WakeEvent
@@ -54,7 +55,9 @@ class MountWatch:
     @property
     def may_work(self) -> bool:
         """Whether this node may change its download folder: the folder is there, and the node knows its id and its tasks."""
-        return self._replica.has_own_tasks and self._away_since is None and not self._files.download_folder.doubt
+        has_unchecked_id = are_related(self._usable_folder, self._files.folder)
+        is_in_doubt = has_unchecked_id or bool(self._files.download_folder.doubt)
+        return self._replica.has_own_tasks and self._away_since is None and not is_in_doubt
 
     async def watch_members(self) -> None:
         """Check as soon as a change of the members concerns this folder, even if the node is idle. Run until cancelled."""

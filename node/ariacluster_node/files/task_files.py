@@ -352,6 +352,7 @@ class TaskFiles:
             return content
         if task.result or task.is_group:
             await self._check_number(task, index)
+            await self.reconciler.fetcher.check_versions(task, [index])
             manifest = task.result.manifest if task.result else task.id
             async with self._checking(task):
                 stored = await self.stored_files.open(manifest, index)
@@ -441,6 +442,7 @@ class TaskFiles:
             await self._check_number(task, index, "files")
         if (len(indexes) or task.result.file_count) > MAX_ARCHIVE_FILES:
             raise Conflict("file_error.large_archive", name=name_of(task), most=MAX_ARCHIVE_FILES)
+        await self.reconciler.fetcher.check_versions(task, indexes)
         manifest = task.result.manifest
         async with self._checking(task):
             files, faults, _ = await self.stored_files.check(manifest, numbers=indexes or ALL_NUMBERS)

@@ -26,6 +26,7 @@ from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
+from ariacluster_node.storage.download_folder import are_related
 from ariacluster_node.storage.interface import PublishRequest, StagingFolder
 from ariacluster_node.worker.attempt_results import (
     Outcome,
@@ -236,6 +237,10 @@ class Completion:
         the task may be waiting to replace them.
         """
         task, receipt = action
+        if are_related(receipt.folder, self._replica.folder):
+            # The folder's new id may be another node's, whose deliveries would then count as done. `MountWatch` settles that.
+            self._staging.invalidate()
+            return []
         is_latest = receipt.attempt == task.attempt and task.node == self._replica.node_id
         if not ((is_latest and task.assigned_to) or await self._storage.is_intact(task.id)):
             self._staging.mark_rejected(task.id)

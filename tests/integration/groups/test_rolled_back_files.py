@@ -38,6 +38,11 @@ async def test_older_files_pass_for_nothing_and_a_sync_replaces_them(tmp_path: P
         assert verified.code == 1
         assert "vm has only an earlier version of m.bin" in verified.out
 
+        await nas.stop()
+        for path in ("files/1", "archive"):
+            assert (await read(vm, f"/tasks/{model['id']}/{path}"))[0] in (404, 503)
+        await restart(cluster, nas)
+
         await completed(nas, f"/groups/{model['id']}/sync", {})
         await task_when(vm, model, lambda found: len(found["locations"]) == 2, "both have the model")
         assert (vm.downloads / "m/m.bin").read_bytes().startswith(b"new")

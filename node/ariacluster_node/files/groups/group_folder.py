@@ -5,6 +5,7 @@ any file of a group, and `move_superseded` once it has all of them. Both raise `
 read.
 """
 
+from collections.abc import Collection
 from functools import partial
 from math import inf
 
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.errors import Conflict, InvalidInput
-from ariacluster.domain.listing import Entry, StoredListing
+from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page
 from ariacluster.domain.name_conflicts import naming_of, superseded_folder
 from ariacluster.domain.task import Task
 from ariacluster.host.paths import valid_path
@@ -103,12 +104,20 @@ async def move_superseded(context: TransferContext, group: Task) -> None:
     await context.files.move_aside(head, list(await _other_commits(context, group, head)))
 
 
-async def first_outdated(files: StoredFiles, read_page: ReadPage, group: Task) -> tuple[int, Entry] | None:
-    """Return the number and entry of a file that this folder has never had, or only in an earlier version. No file is read."""
+async def first_outdated(
+    files: StoredFiles, read_page: ReadPage, group: Task, numbers: Collection[int] = ()
+) -> tuple[int, Entry] | None:
+    """Return the number and entry of a file that this folder has never had, or only in an earlier version. No file is read.
+
+    If `numbers` are given, only these files count.
+    """
     listing = group.listing
     assert listing is not None
     for index in range(len(listing.pages)):
-        entries = await read_page(listing, index)
+        page_numbers = numbers_of_page(index)
+        wanted = [number for number in numbers if number in page_numbers] if numbers else page_numbers
+        page = await read_page(listing, index) if wanted else {}
+        entries = {number: page[number] for number in wanted if number in page}
         rows = await files.from_manifests(partial(Manifests.files_of, manifest_id=group.id, numbers=entries))
         async for number, entry in in_turns(entries.items()):
             if not entry.is_dropped and (number not in rows or rows[number].changed_at < entry.changed_at):

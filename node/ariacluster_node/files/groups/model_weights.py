@@ -49,27 +49,27 @@ class Weights:
         if weight := _weight_of(path, size):
             folder = dirname(path)
             self._lost[folder] += weight
-            self._lost_files[_whole(path)] += weight
+            self._lost_files[_unsharded(path)] += weight
             self._largest_lost[folder] = max(self._largest_lost.get(folder, (0, "")), (weight, path))
 
     def gain(self, path: str, size: int | None) -> None:
         """Note a selected file that the model didn't have."""
         if weight := _weight_of(path, size):
             self._gained[dirname(path)] += weight
-            self._selected_files[_whole(path)] += weight
+            self._selected_files[_unsharded(path)] += weight
 
     def keep(self, path: str, size: int | None) -> None:
         """Note a selected file that both commits have."""
         if weight := _weight_of(path, size):
             self._kept.setdefault(dirname(path), Counter())[extension_of(path)] += weight
-            self._selected_files[_whole(path)] += weight
+            self._selected_files[_unsharded(path)] += weight
 
     def leave_out(self, path: str, size: int | None, *, is_new: bool = False) -> None:
         """Note a file of the commit that the patterns don't select. `is_new` says that the previous commit lacks it."""
         if weight := _weight_of(path, size):
-            self._left_out_files[_whole(path)] += weight
+            self._left_out_files[_unsharded(path)] += weight
             if is_new:
-                self._new_left_out_files[_whole(path)] += weight
+                self._new_left_out_files[_unsharded(path)] += weight
 
     def check(self) -> None:
         """Raise `InvalidInput` if lost weights get no successor, although the commit may have one under another name."""
@@ -84,7 +84,7 @@ class Weights:
         moved_bytes = sum(size for folder, size in self._gained.items() if folder not in self._lost)
         if moved_bytes < MIN_SUCCESSOR_SHARE * sum(self._lost[folder] for folder in lacking):
             _, path = max(self._largest_lost[folder] for folder in lacking)
-            self._refuse(_whole(path))
+            self._refuse(_unsharded(path))
 
     def _refuse(self, lost: str) -> NoReturn:
         """Raise the error for a lost file. It names the left-out file of the closest size, a new one if possible."""
@@ -100,7 +100,7 @@ class Weights:
         return has_successor or lost <= MAX_TRIVIAL_SHARE * kept.total()
 
 
-def _whole(path: str) -> str:
+def _unsharded(path: str) -> str:
     return _SHARD.sub("-*", path)
 
 
