@@ -732,7 +732,8 @@ def _with_checksum(running: _Running, download: Download, entry: Entry) -> Downl
     if running.files:
         paths = [file.path for file in running.files]
         running.digests.close()
-        return running.checksums.judge(replace(download, digests=running.digests.of(paths)), paths, announced)
+        download = replace(download, digests=running.digests.digests_of(paths))
+        return running.checksums.judge(download, paths, announced)
     # aria2 chooses the name of a file from SFTP, which is therefore hashed only at its end.
     if download.status == "active" and (file := running.plain_file) and file.path:
         running.checksums.follow(file.path, announced, download.total, entry.length_without_gap)

@@ -137,7 +137,7 @@ class JobChecksums:
 
     @property
     def is_checking(self) -> bool:
-        """Whether a file must still pass its checksum."""
+        """Whether the checksum of a file remains to be verified."""
         return any(not check.has_passed for check in self._checks.values()) if self._checks else bool(self._own)
 
     @property

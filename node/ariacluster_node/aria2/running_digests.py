@@ -37,7 +37,7 @@ class RunningDigests:
         if blocks := [block for block in finished_blocks(entry) if block not in self._by_block]:
             self._hashing = asyncio.create_task(self._hash(blocks))
 
-    def of(self, paths: Sequence[str]) -> dict[int, bytes]:
+    def digests_of(self, paths: Sequence[str]) -> dict[int, bytes]:
         """Return the digests so far by the numbers of their blocks; none unless `paths` has just the followed file."""
         return self._by_block if list(paths) == [self._path] else {}
 
@@ -54,7 +54,7 @@ class RunningDigests:
 
 
 def _read_digests(path: Path, blocks: Sequence[int]) -> dict[int, bytes]:
-    """Return the digests of those of the blocks that the file has in full. Blocking."""
+    """Return the digests of these blocks, except where the file ends before a block does. Blocking."""
     with path.open("rb", buffering=0) as file:
         size = os.fstat(file.fileno()).st_size
         present = (block for block in blocks if (block + 1) * BLOCK_BYTES <= size)

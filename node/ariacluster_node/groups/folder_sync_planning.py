@@ -78,7 +78,8 @@ class FolderPlanner:
             await self._add_page(page)
         async for skipped in in_turns(self._listing.entries.skipped()):
             self._skip(skipped)
-        unusable_count, earlier_paths = 0, await downloaded.repository_paths(plan.known)
+        earlier_paths = await downloaded.repository_paths(plan.known)
+        unusable_count = 0
         async for number, listed in in_turns(self._listing.entries):
             if not self._is_selected(listed.path):
                 is_new = bool(earlier_paths) and listed.path not in earlier_paths

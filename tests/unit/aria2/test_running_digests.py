@@ -41,9 +41,9 @@ async def test_publishing_reads_only_the_blocks_that_were_not_followed(tmp_path)
     (tmp_path / "file").write_bytes(bytes(BLOCK_BYTES) + blocks[1])
     running = RunningDigests(tmp_path, asyncio.Lock())
     running.follow("file", entry("0f0", MIB, size))
-    await until(lambda: running.of(["file"]), "the second block is hashed")
-    assert running.of(["other"]) == running.of(["file", "other"]) == {}
+    await until(lambda: running.digests_of(["file"]), "the second block is hashed")
+    assert running.digests_of(["other"]) == running.digests_of(["file", "other"]) == {}
 
     (tmp_path / "file").write_bytes(blocks[0] + bytes(BLOCK_BYTES) + blocks[2])
-    digests = b"".join(hash_in_steps(tmp_path / "file", size, running.of(["file"])))
+    digests = b"".join(hash_in_steps(tmp_path / "file", size, running.digests_of(["file"])))
     assert digests == b"".join(map(digest_of, blocks))
