@@ -97,7 +97,12 @@ async def test_torrent_begins_with_start_and_index(cluster: Cluster, tmp_path: P
 
 @pytest.mark.parametrize(
     ("server", "options"),
-    [({"link": 2 * MB}, {}), ({}, {"max-download-limit": "2M"}), ({"rate": 2 * MB}, IN_ONE_PART)],
+    [
+        # This case depends on time: a reader that a busy machine delays for a second loses its priority.
+        pytest.param({"link": 2 * MB}, {}, marks=pytest.mark.serial),
+        ({}, {"max-download-limit": "2M"}),
+        ({"rate": 2 * MB}, IN_ONE_PART),
+    ],
     ids=["slow uplink", "speed limit", "one slow connection"],
 )
 async def test_player_gets_index_start_and_middle_first(
