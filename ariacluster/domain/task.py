@@ -19,7 +19,7 @@ from ariacluster.domain.url_parser import (
     fields,
     hide_keys_for_name,
     info_hash_of,
-    is_torrent_link,
+    is_torrent_request,
     split,
 )
 
@@ -606,7 +606,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         """How far the task is known to take part in BitTorrent."""
         if self.needs_bittorrent:
             return use_of_peers(self.spec.options)
-        is_link = not self.is_group and any(map(is_torrent_link, self.spec.urls))
+        is_link = not self.is_group and is_torrent_request(self.spec.urls, self.spec.out)
         return TorrentUse.FILE if is_link else TorrentUse.NONE
 
     @property

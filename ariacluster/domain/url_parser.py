@@ -10,7 +10,7 @@ import base64
 import binascii
 import re
 import string
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -31,7 +31,7 @@ _TORRENT_PATH = re.compile(r"/(?:torrents?|rss|announce)(?:\.php)?(?:/|\Z)|/down
 
 _KEY_PATH = re.compile(
     r"/(?:torrents?|(?:torrent)?rss|feeds?|atom|announce)(?:\.php|\.xml)?(?:/|\Z)"
-    r"|(?<!/releases)/(?:download|dl)(?:\.php)?/[0-9]+/"
+    r"|(?<!/releases)/(?:download|dl)(?:\.php)?/[0-9]+/|/(?:rss)?download\.php/"
     r"|\.(?:torrent|torrent\.gz|rss|atom)\Z",
     re.IGNORECASE | re.ASCII,
 )
@@ -65,6 +65,9 @@ _KEYED_TORRENT = re.compile(r"/torrents?/|/rss/download/|/download\.php/[0-9]+/"
 
 _OTHER_FILE = re.compile(r"\.(?!torrent\Z|php\Z)[A-Za-z0-9]{1,7}\Z")
 """Matches the extension of a file that is no torrent."""
+
+_TITLED_TORRENT = re.compile(r"/(?:rss/download|download\.php)/[0-9]+/[^/]+/", re.IGNORECASE | re.ASCII)
+"""Matches the paths that end in the title of a torrent, which may look like a file's name, as `Film.2020.x264` does."""
 
 _WORD = re.compile(r"[A-Za-z0-9_-]+")
 
@@ -129,10 +132,15 @@ def is_torrent_link(link: str) -> bool:
     path, query = lower(decoded(url.path)), lower(decoded(url.query))
     if path.endswith((".torrent", ".torrent.gz")):
         return True
-    if _OTHER_FILE.search(path):
+    if _names_other_file(path):
         return False
     has_key = _KEYED_TORRENT.search(path) and any(map(_is_key, _PATH_WORD.finditer(url.path)))
     return bool(has_key or _TORRENT_SCRIPT.search(f"{path}?{query}"))
+
+
+def is_torrent_request(links: Iterable[str], name: str | None) -> bool:
+    """Return whether one of a download's links, or the `name` that the user has given its file, shows a .torrent file."""
+    return lower(name or "").endswith(".torrent") or any(map(is_torrent_link, links))
 
 
 def map_path_keys(link: str, change: Callable[[str], str]) -> str:
@@ -145,10 +153,14 @@ def map_path_keys(link: str, change: Callable[[str], str]) -> str:
     found = _PARTS.fullmatch(link)
     if not (found and found[2] and _KEY_PATH.search(path := found[3])):
         return link
-    if _OTHER_FILE.search(path) and not _TORRENT_OR_FEED.search(path):
+    if _names_other_file(path) and not _TORRENT_OR_FEED.search(path):
         return link
     path = _PATH_WORD.sub(lambda word: change(word[0]) if _is_key(word) else word[0], path)
     return link[: found.start(3)] + path + link[found.end(3) :]
+
+
+def _names_other_file(path: str) -> bool:
+    return bool(_OTHER_FILE.search(path)) and not _TITLED_TORRENT.search(path)
 
 
 def _is_key(word: re.Match[str]) -> bool:

@@ -85,3 +85,13 @@ async def test_only_a_redirect_to_a_receipt_counts_as_unconfirmed(scheme: str) -
                 await send(f"{scheme}://127.0.0.1:{server.port}/api/hook", "done")
             codes.append(error.value.message)
     assert codes == ["notify.redirected"] * len(refusals) + ["notify.unconfirmed"] * len(receipts)
+
+
+@pytest.mark.parametrize("scheme", ["http", "json"])
+async def test_login_that_accepts_the_repeated_message_is_an_error(scheme: str) -> None:
+    async def ask_for_login(request):
+        return web.Response(status=307 if request.path == "/hook" else 200, headers={"Location": "/login?next=/hook"})
+
+    async with RawTestServer(ask_for_login) as server, AppriseSender(allow_local=True).open() as send:
+        with pytest.raises(Unavailable, match="redirect"):
+            await send(f"{scheme}://127.0.0.1:{server.port}/hook", "done")

@@ -14,7 +14,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import TorrentUse
 from ariacluster.domain.task import use_of_peers
-from ariacluster.domain.url_parser import is_torrent_link
+from ariacluster.domain.url_parser import is_torrent_request
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.gateway.errors import Redirected
 from ariacluster_node.state.replica import Replica
@@ -83,7 +83,7 @@ class BitTorrentGate:
 
     def _bars(self, job: Aria2Job, links: Iterable[str]) -> bool:
         """Return whether a link leads to a .torrent file that this node must not fetch. One in a folder is a mere file."""
-        return not job.group_id and any(map(is_torrent_link, links)) and not self._is_allowed(TorrentUse.FILE)
+        return not job.group_id and is_torrent_request(links, job.out) and not self._is_allowed(TorrentUse.FILE)
 
     def _refusal(self, job: Aria2Job, links: Iterable[str]) -> str:
         """Return the message that says why the job must not use BitTorrent here; empty if it may."""

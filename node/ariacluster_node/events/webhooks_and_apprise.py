@@ -15,7 +15,7 @@ import ssl
 import string
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, suppress
 from http import HTTPStatus
 from typing import Any, Protocol
 from urllib.parse import quote, unquote, unquote_to_bytes
@@ -58,6 +58,9 @@ MAX_RESPONSE_BYTES = 1024 * 1024
 
 DROPPING_REDIRECTS = frozenset({301, 302, 303})
 """The redirects that turn a POST into a GET without a body (RFC 9110, 15.4). Its answer would say nothing about the message."""
+
+REPEATING_REDIRECTS = frozenset({307, 308})
+"""The redirects that repeat a POST at their target."""
 
 TITLE = "Aria Cluster"
 
@@ -131,6 +134,9 @@ class _RequestGuard:
         if status in DROPPING_REDIRECTS:
             self.refusal = "notify.unconfirmed" if _may_be_receipt(url, status, location) else "notify.redirected"
             raise PermissionError
+        if status in REPEATING_REDIRECTS and _leads_to_login(url, location):
+            self.refusal = "notify.redirected"
+            raise PermissionError
 
     def check_request(self, host: str, *, is_proxied: bool) -> None:
         """Raise `PermissionError` if an HTTP request would reach this machine through a proxy. Call this before each request.
@@ -157,9 +163,14 @@ def _may_be_receipt(url: str, status: int, location: str) -> bool:
 
     It hasn't if it asks for a login, or repeats the address: that has moved, or the login is to lead back to it.
     """
-    if status == HTTPStatus.MOVED_PERMANENTLY or error_pages.is_login_address(location):
+    if status == HTTPStatus.MOVED_PERMANENTLY or _leads_to_login(url, location):
         return False
     return unquote(split(url).path).rstrip("/") not in unquote(location)
+
+
+def _leads_to_login(url: str, location: str) -> bool:
+    """Return whether a redirect seems to lead to a login. A webhook's own address may have a word such as `auth`, too."""
+    return error_pages.is_login_address(location) and not error_pages.is_login_address(url)
 
 
 async def _post(url: str, text: str, request_guard: _RequestGuard) -> bool:
@@ -168,9 +179,10 @@ async def _post(url: str, text: str, request_guard: _RequestGuard) -> bool:
     async def check(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
         request_guard.check_request(request.url.raw_host or "", is_proxied=request.proxy is not None)
         response = await send(request)
-        if response.status in DROPPING_REDIRECTS:
-            response.close()
-        request_guard.check_response(str(request.url), response.status, response.headers.get("Location", ""))
+        with ExitStack() as on_refusal:
+            on_refusal.callback(response.close)
+            request_guard.check_response(str(request.url), response.status, response.headers.get("Location", ""))
+            on_refusal.pop_all()
         return response
 
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}

@@ -89,7 +89,7 @@ class HttpOriginProbe(OriginProbe):
         if not spec.listed:
             if is_torrent_link(link):
                 return None
-            session.check_redirect = _refuse_torrent
+            session.check_redirect = refuse_torrent
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:
@@ -135,7 +135,7 @@ def probed_link(spec: TaskSpec) -> str:
     return next((url for url in spec.urls if split(url).scheme in ("http", "https")), "")
 
 
-def _refuse_torrent(target: str) -> None:
+def refuse_torrent(target: str) -> None:
     """Raise `GatewayError` for the link of a torrent. Its server may be asked only by the nodes in `torrent_nodes`."""
     if is_torrent_link(target):
         raise Redirected(target)

@@ -68,10 +68,10 @@ REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 TRY_GET = frozenset({400, 403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
 
-_BUSY = frozenset({502, 503, 504, 511})
+_BUSY = frozenset({408, 502, 503, 504, 511})
 """Statuses that say nothing about the login that a server wants. 429 does: it may be a limit only for guests."""
 
-_CRASHED = frozenset({500, 502, 503})
+_CRASHED = frozenset({400, 500, 502, 503})
 """Statuses of a script that can't handle HEAD, or a request without its query."""
 
 MAX_REDIRECT_BYTES = 16 * 1024

@@ -16,6 +16,7 @@ from ariacluster.domain.file_names import (
     staging_name,
     to_file_name,
 )
+from ariacluster.domain.file_types import type_of
 from ariacluster.domain.task import FailureKind, name_of_url
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.url_parser import has_token, split
@@ -23,7 +24,7 @@ from ariacluster.messages import message
 from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.content.announcements import Announced, name_in
-from ariacluster_node.gateway.content.codings import is_decodable, names_coding
+from ariacluster_node.gateway.content.codings import is_decodable, is_encoded_twice, names_coding
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.page_check import PageCheck
 from ariacluster_node.gateway.content.response import HEAD_BYTES, Response
@@ -292,6 +293,8 @@ class RemoteFile:
             mirror.sends_ranges = True
         if not for_reader:
             size = max(self._spec.metalink_size, *(version.size for version in self._versions.values()))
+            if not (size or codings_of(response.headers)):
+                size = self._announced(response).size
             response.extend(lambda start, stop: self.open(mirror, ByteRange(start, stop)), wanted.stop, size)
         elif self.is_in_doubt:
             response.close()
@@ -559,12 +562,12 @@ class RemoteFile:
     async def _read_version(self, response: Response) -> Version:
         codings, checksum = codings_of(response.headers), self._announced(response).checksum
         if not response.extent.start:
-            kept = codings[: self._count_kept_codings(response, codings)]
+            kept = codings[: await self._count_kept_codings(response, codings)]
             has_listed_size = bool(response.extent.size) and response.extent.size == self._spec.listed_size
             await response.decode(codings[len(kept) :], checksum)
             self.is_listed_encoded = has_listed_size and response.is_decoded
             # A file that is saved as sent may still be a compressed error page, so its first bytes are decoded for the check.
-            may_be_page = media_type_of(response.headers) in error_pages.HTML and ".htm" not in self.name.lower()
+            may_be_page = _belies_name(media_type_of(response.headers), self.name)
             await response.read_head(coding=kept[-1] if kept and may_be_page else "")
         # A decoded response verifies itself, and a later range of an encoded body may belong to such a response.
         if response.is_decoded or (codings and response.extent.start):
@@ -572,7 +575,7 @@ class RemoteFile:
         version = version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
         return replace(version, checksum=checksum)
 
-    def _count_kept_codings(self, response: Response, codings: tuple[str, ...]) -> int:
+    async def _count_kept_codings(self, response: Response, codings: tuple[str, ...]) -> int:
         """Return how many of a response's codings, from the innermost on, belong to the file and are not undone.
 
         Servers label a .tar.gz as encoded. Others store files encoded, and a checksum or a Metalink describes that form.
@@ -583,15 +586,22 @@ class RemoteFile:
         if not codings or is_wanted_as_sent or (size and size in (verified_size, self._spec.metalink_size)):
             return len(codings)
         has_decoded_size = bool(size) and self._spec.listed_size not in (None, size)
-        links = [response.url, *(mirror.link for mirror in self.mirrors)]
-        names, media_type = [self.name, self.final_name, *map(name_of_url, links)], media_type_of(response.headers)
-        if any(names_coding(name, media_type, codings[0]) for name in names):
-            # If the listing has another size than the response, the server has compressed the archive a second time.
-            is_encoded_again = has_decoded_size and len(codings) == 1
-            return 0 if is_encoded_again else 1
+        if self._is_archive(response, codings[0]):
+            if len(codings) > 1:
+                return 1
+            # The server may have compressed the archive a second time.
+            await response.read_head()
+            return 0 if has_decoded_size or is_encoded_twice(codings[0], response.head) else 1
         expects_gzip = self._session.options.get("http-accept-gzip") == "true"
         is_as_stored = size and self._spec.has_checksum and not (has_decoded_size or self._spec.metalink_size)
         return len(codings) if is_as_stored and not expects_gzip else 0
+
+    def _is_archive(self, response: Response, coding: str) -> bool:
+        """Return whether the file itself has this coding, by one of its names or by its type. A `table.csv` never has."""
+        links = [response.url, *(mirror.link for mirror in self.mirrors)]
+        names, media_type = [self.name, self.final_name, *map(name_of_url, links)], media_type_of(response.headers)
+        is_document = type_of(self._wanted_name) == "document"
+        return not is_document and any(names_coding(name, media_type, coding) for name in names)
 
     def _check_page(self, mirror: Mirror, response: Response, seen: Version, *, is_named: bool) -> None:
         first = self._versions.get(mirror.key) or next(iter(self._versions.values()), None)
@@ -726,6 +736,13 @@ async def _sends_clock(known: Version, seen: Version, fetch_version: FetchVersio
         if not is_clock(known, answers):
             return False
     return True
+
+
+def _belies_name(media_type: str, name: str) -> bool:
+    """Return whether a compressed file of this name can't have this type inside. An `x.json.gz` may well be labeled as JSON."""
+    if media_type in error_pages.HTML:
+        return ".htm" not in name.lower()
+    return media_type in error_pages.OTHER_TEXT and (".tar." in name.lower() or name.lower().endswith(".tgz"))
 
 
 def _is_personal(link: str) -> bool:

@@ -17,6 +17,7 @@ from ariacluster.domain.file_names import DEFAULT_NAME, numbered, to_file_name
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.domain.url_parser import is_torrent_request
 from ariacluster.messages import message
 from ariacluster.protocol import input_file
 from ariacluster.protocol.requests import TaskCreate
@@ -56,6 +57,8 @@ class ListPlanner:
     downloaded: DownloadedFiles
     check_storing: Callable[[], None]
     """Raises an error if the cluster must not store a secret now."""
+    has_torrent_nodes: bool = False
+    """Whether only some nodes may fetch a .torrent file. Any node may run a list."""
 
     async def add_links(self, text: str, defaults: TaskCreate) -> None:
         """Plan to add the links in `text` to the list. Raises `InvalidInput` for the first invalid line."""
@@ -126,7 +129,8 @@ class ListPlanner:
             headers=create.headers,
             checksum=create.checksum,
         )
-        if any(task_validation.is_followed_document(url, spec.options) for url in spec.urls):
+        is_reserved = self.has_torrent_nodes and is_torrent_request(spec.urls, spec.out)
+        if is_reserved or any(task_validation.is_followed_document(url, spec.options) for url in spec.urls):
             raise InvalidInput("group.line_document")
         name = spec.out or to_file_name(name_of_url(redact_url(spec.urls[0]))) or DEFAULT_NAME
         return Entry(

@@ -99,7 +99,9 @@ class Planner:
     async def plan_links(self, plan: Plan, text: str, defaults: TaskCreate) -> None:
         """Fill in the plan for a request to add the links in `text` to a named list."""
         self._check_group(plan)
-        await ListPlanner(plan, self.downloaded, self.credentials.check_storing).add_links(text, defaults)
+        has_torrent_nodes = bool(self.replica.state.settings.torrent_nodes)
+        planner = ListPlanner(plan, self.downloaded, self.credentials.check_storing, has_torrent_nodes)
+        await planner.add_links(text, defaults)
 
     async def plan_exclusion(self, plan: Plan, exclude: list[str]) -> None:
         """Fill in the plan for a request to leave the files that match `exclude` out of a named list."""

@@ -12,11 +12,12 @@ from ariacluster.domain.causes import Cause, causes_in, lacks_login
 from ariacluster.domain.errors import ListingFailed, NotAFolder
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import is_torrent_link, split
 from ariacluster.protocol.groups import LISTING_TIMEOUT_S
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.error_pages import HTML
 from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.origin_probe import refuse_torrent
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.sources.ftp import list_ftp
@@ -79,7 +80,7 @@ class SourceLister(Lister):
                 # the disk.
                 on_error.callback(lambda: walk.entries.close())
                 async with asyncio.timeout(LISTING_TIMEOUT_S):
-                    source = source or await (_detect(walk) if detect else _recognize(walk))
+                    source = source or await _find_source(walk, detect=detect)
                     listing = await _list_logged_in(source, walk)
                 on_error.pop_all()
                 return listing
@@ -119,6 +120,16 @@ async def _list_logged_in(source: Source, walk: Walk) -> Listing:
     if session.withheld:
         raise session.withheld
     return listing
+
+
+async def _find_source(walk: Walk, *, detect: bool) -> Source:
+    """Return the function that lists the link. A redirect to a torrent isn't followed: this node may not be allowed there."""
+    session, check_redirect = walk.session, walk.session.check_redirect
+    if not is_torrent_link(walk.link):
+        session.check_redirect = refuse_torrent
+    source = await (_detect(walk) if detect else _recognize(walk))
+    session.check_redirect = check_redirect  # A torrent in a folder is a mere file.
+    return source
 
 
 async def _recognize(walk: Walk) -> Source:

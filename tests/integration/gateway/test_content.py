@@ -27,7 +27,7 @@ from tests.integration.gateway.downloading import (
 )
 from tests.support.folders import files_in
 from tests.support.nodes import Node
-from tests.support.servers.scripted import Request, Response, file, listening, redirect, scripted
+from tests.support.servers.scripted import Request, Response, chunked, file, listening, redirect, scripted
 
 pytestmark = MARKS
 
@@ -392,6 +392,36 @@ async def test_file_that_is_only_labeled_as_encoded_stays_as_it_is(
     headers = {"Content-Type": HTML if "html" in name else "application/x-gzip", "Content-Encoding": "gzip"}
     async with scripted(lambda request: file(request, body, headers)) as server:
         await assert_downloads(node, f"{server.url}/{name}", body, out=out)
+
+
+@pytest.mark.parametrize(
+    ("name", "out", "saved"), [("x.csv.gz", "x.csv", TEXT), ("x.tar.gz", None, ARCHIVE)], ids=["table", "twice"]
+)
+async def test_coding_that_does_not_belong_to_the_saved_file_is_undone(node: Node, name, out, saved) -> None:
+    body = gzip.compress(saved)
+    async with scripted(lambda request: file(request, body, {"Content-Encoding": "gzip"})) as server:
+        await assert_downloads(node, f"{server.url}/{name}", saved, out=out)
+
+
+async def test_compressed_message_is_no_archive(node: Node) -> None:
+    body, headers = (
+        gzip.compress(b'{"error":"Quota"}'),
+        {"Content-Type": "application/json", "Content-Encoding": "gzip"},
+    )
+    async with scripted(lambda request: file(request, body, headers)) as server:
+        assert "Quota" in await first_error(node, f"{server.url}/x.tar.gz")
+        await assert_downloads(node, f"{server.url}/x.json.gz", body)
+
+
+async def test_body_without_a_length_must_have_the_size_from_its_redirect(node: Node) -> None:
+    def script(request: Request) -> Response:
+        if request.path == "/stored":
+            return chunked(SMALL)
+        return Response(302, {"Location": "/stored", "X-Linked-Size": request.query})
+
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/whole.bin?{len(SMALL)}", SMALL)
+        assert await first_error(node, f"{server.url}/cut.bin?{2 * len(SMALL)}")
 
 
 async def test_redirect_with_dots_leads_to_gzip_members_with_a_newline_after_them(node: Node) -> None:

@@ -49,10 +49,17 @@ async def test_only_a_torrent_node_fetches_a_torrent_file(tmp_path: Path) -> Non
         [node] = cluster.nodes
         await ask(node, "PATCH", "/settings", {"torrent_nodes": "vpn=yes"})
         paths = [f"/download.php/1/{KEY}", f"/rss/download/1/{KEY}", "/torrent/5/download", f"/torrent/{KEY.upper()}"]
+        paths.append(f"/download.php/1/{KEY}/Film.2020.x264")
         for link in [*map(site.url, paths), web.url("/bytes/1/indexer", redirect=site.url("/film.torrent"))]:
             task = await ask(node, "POST", "/tasks", {"url": link})
             await task_when(node, task, lambda found: found["reason_code"] == "waiting.no_torrent_node", "it waits")
         for link in map(site.url, paths):  # The command line and the web app ask whether a link leads to a folder.
             assert (await node.post("/groups/preview", {"url": link, "detect": True}))[1]["code"] == NotAFolder.code
             assert "vpn=yes" in (await node.post("/groups/preview", {"url": link}))[1]["detail"]
+        named = await ask(node, "POST", "/tasks", {"url": site.url("/get?id=5"), "out": "x.torrent"})
+        await task_when(node, named, lambda found: found["reason_code"] == "waiting.no_torrent_node", "it waits")
+        indexer = web.url("/download/5/", redirect=site.url("/film.torrent"))
+        assert (await node.post("/groups/preview", {"url": indexer, "detect": True}))[1]["code"] == NotAFolder.code
+        status, problem = await node.post("/groups", {"name": "list", "text": site.url(paths[0])})
+        assert (status, problem["detail"].count("can't be part of a folder")) == (400, 1)
         assert not site.requests

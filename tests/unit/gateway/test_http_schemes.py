@@ -38,7 +38,7 @@ async def test_first_request_has_no_password(network: OriginNetwork, path: str, 
     assert not has_got_password(server)
 
 
-@pytest.mark.parametrize("status", [500, 502])
+@pytest.mark.parametrize("status", [400, 500, 502])
 async def test_script_that_needs_its_query_is_asked_with_it(network: OriginNetwork, status: int) -> None:
     async with scripted(lambda request: with_digest(request) if request.query else Response(status)) as server:
         assert await fetch(network, f"{server.url}/get?file=a", **LOGIN) == b"file"

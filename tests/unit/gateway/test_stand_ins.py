@@ -6,7 +6,7 @@ import pytest
 
 from ariacluster.domain.listing import Entry
 from ariacluster_node.gateway.connections import OriginNetwork
-from ariacluster_node.gateway.content.stand_ins import find_note, find_stand_in, is_pointer
+from ariacluster_node.gateway.content.stand_ins import find_failed_script, find_note, find_stand_in, is_pointer
 from ariacluster_node.gateway.error_pages import Obstacle, is_page
 from ariacluster_node.gateway.errors import GatewayError
 from tests.support.servers.scripted import Response, scripted
@@ -49,6 +49,7 @@ LFS = b"version https://git-lfs.github.com/spec/v1\noid sha256:%b\nsize 12345678
             SHARE,
         ),
         ("/watch?v=1", page("A film", VIDEO + ARTICLE), Obstacle.STREAM),
+        ("/data.txt", page("Quota exceeded"), MESSAGE),
         ("/about", page("About us", "Short."), None),
         ("/report?id=5", page("Report", f"All is well.{SCRIPT}"), None),
         ("/", page("App", SCRIPT), None),
@@ -128,6 +129,8 @@ def test_pointer_is_wanted_only_under_a_fitting_name(name: str, text: bytes, exp
         ("/files/error.txt", b"Not found", None),
         ("/latest", b"https://cdn.example/7\n", None),
         ("/a.bin", b"Hello", None),
+        ("/a.zip", b"No such file", MESSAGE),
+        ("/files/install", b'#!/bin/sh\necho "git not found"', None),
     ],
 )
 def test_short_text_is_judged_by_what_the_link_promises(path: str, text: bytes, expected: Obstacle | None) -> None:
@@ -138,6 +141,32 @@ def test_short_text_is_judged_by_what_the_link_promises(path: str, text: bytes, 
 def test_text_in_any_language_is_no_archive(name: str, expected: Obstacle | None) -> None:
     text = "ダウンロード制限".encode()
     assert find_note(f"{SITE}/{name}", name, len(text), text, "text/plain") is expected
+
+
+@pytest.mark.parametrize("text", ["Datei wurde gelöscht".encode("latin-1"), b"Traceback\n" * 200], ids=len)
+def test_text_of_any_length_and_charset_is_no_archive(text) -> None:
+    assert find_note(f"{SITE}/a.zip", "a.zip", len(text), text[:1024], "text/plain") is MESSAGE
+
+
+@pytest.mark.parametrize(
+    ("path", "media_type", "body", "expected"),
+    [
+        ("/table.csv", "text/html", b"", Obstacle.EMPTY),
+        ("/download?id=7", "text/html", b"", Obstacle.EMPTY),
+        ("/a.bin", "text/plain", b"", Obstacle.EMPTY),
+        ("/a.zip", "application/zip", b"\n", Obstacle.EMPTY),
+        ("/a.pth", "application/json", b'{"code":4031}', MESSAGE),
+        ("/download?id=7", "application/json", b'{"success":false}', MESSAGE),
+        ("/download.php?id=7", "text/html", b"Invalid file id.", MESSAGE),
+        ("/table.csv", "text/html", b"Database connection failed", MESSAGE),
+        ("/table.csv", "text/csv", b"", None),
+        ("/table.csv", "text/html", b"name,size", None),
+        ("/ping", "text/html", b"", None),
+        ("/api/items/7", "application/json", b'{"id":7}', None),
+    ],
+)
+def test_answer_of_a_script_is_judged_by_its_form(path, media_type, body, expected) -> None:
+    assert find_failed_script(SITE + path, path.partition("?")[0].rpartition("/")[2], body, media_type) is expected
 
 
 def test_page_is_no_table_whatever_its_server_says() -> None:

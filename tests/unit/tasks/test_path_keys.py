@@ -20,6 +20,8 @@ LINK = f"https://site/download.php/1/{KEY}/film.torrent"
     "path",
     [
         "/download.php/1/{}/film.torrent",
+        "/download.php/1/{}/Film.2020.1080p.x264",
+        "/rssdownload.php/{}/1",
         "/{}/FILM.TORRENT?token=abc",
         "/torrent/download/1.{}",
         "/download/1/{}",

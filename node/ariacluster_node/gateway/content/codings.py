@@ -172,6 +172,12 @@ def decode_start(coding: str, data: bytes) -> bytes:
         return data
 
 
+def is_encoded_twice(coding: str, start: bytes) -> bool:
+    """Return whether the first bytes of a body have the signature of the coding, and have it again once they are decoded."""
+    decoded = decode_start(coding, start)
+    return decoded != start and _by_signature(coding, decoded) is not None
+
+
 def names_coding(name: str, media_type: str, coding: str) -> bool:
     """Return whether a file's name or media type says that the file itself has this coding, as with `x.tar.gz` and gzip."""
     if coding == "gzip":

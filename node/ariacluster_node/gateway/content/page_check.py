@@ -105,9 +105,11 @@ class PageCheck:
             return True
         if spec.can_verify(seen.size):
             return False
-        if _is_blank(name, response, seen):
-            self.obstacle = Obstacle.EMPTY
-            return True
+        is_short = response.extent.size == len(head) <= error_pages.MESSAGE_BYTES
+        if is_short and self._is_from_script(name, seen):
+            self.obstacle = stand_ins.find_failed_script(link, name, head, seen.media_type)
+            if self.obstacle:
+                return True
         has_html = seen.media_type in error_pages.HTML and (is_page or error_pages.begins_with_tag(head))
         if spec.listed:
             # A file in a folder may have any content, but a file server labels it as HTML only if its name says so.
@@ -124,6 +126,11 @@ class PageCheck:
             self.obstacle = stand_ins.find_note(link, name, seen.size, head, seen.media_type)
         return is_page or self.obstacle is not None
 
+    def _is_from_script(self, name: str, seen: Version) -> bool:
+        """Return whether a response seems to be made for this request. A file that the server stores may have any content."""
+        has_wrong_type = seen.media_type in error_pages.HTML and is_binary(name)
+        return has_wrong_type or not (self._is_in_folder or seen.last_modified or seen.strong_etag)
+
     def _error(self, name: str, response: Response, seen: Version) -> GatewayError:
         return GatewayError(retry.WEB_PAGE, page_reason(name, self._quote(response, seen), self.obstacle))
 
@@ -131,16 +138,6 @@ class PageCheck:
         """Return the words of a response that a message quotes. After its first line, a pointer has only a hash and a size."""
         head = response.head.partition(b"\n")[0] if self.obstacle is Obstacle.POINTER else response.head
         return error_pages.summary_of(head, seen.media_type)
-
-
-def _is_blank(name: str, response: Response, seen: Version) -> bool:
-    """Return whether a response is empty, although the format that its name promises always has some bytes."""
-    if response.extent.size != 0:
-        return False
-    if seen.media_type in error_pages.HTML:
-        return is_binary(name)
-    # A script that fails sends nothing at all. With a date or an ETag, the empty file really lies on the server.
-    return stand_ins.has_signature(name) and not (seen.last_modified or seen.etag)
 
 
 def _is_stored_text(name: str, seen: Version) -> bool:

@@ -9,6 +9,7 @@ import re
 from ariacluster.domain.file_types import BINARY, SCRIPTS, extension_of, is_binary, type_of
 from ariacluster.domain.url_parser import Url, decoded, has_token, split
 from ariacluster_node.gateway.error_pages import (
+    HTML,
     MAX_FORM_TEXT_CHARS,
     MAX_FORWARD_TEXT_CHARS,
     MESSAGE_BYTES,
@@ -28,6 +29,9 @@ MAX_MESSAGE_CHARS = 400
 MAX_HEADING_WORDS = 6
 """The most words of a heading that reports an error. A longer one belongs to an article about that error."""
 
+MAX_UNREADABLE_SHARE = 0.1
+"""The largest share of a text that is no UTF-8, such as the umlauts of Latin-1. In binary data, it is about 0.4."""
+
 # -- what a link promises -----------------------------------------------------------------------------------------
 
 _FILE_ADDRESS = re.compile(
@@ -45,7 +49,7 @@ _NAMED_FILE = re.compile(
 )
 """Matches the path and query of a link that has a file's extension elsewhere than at its end, such as `/export?format=csv`."""
 
-_MAY_BE_TEXT = frozenset({"bin", "br", "doc", "img", "pkg", "pkl", "pt", "pth", "xls"})
+_MAY_BE_TEXT = frozenset({"bin", "br", "doc", "img", "pkg", "pkl", "pt", "pth", "vmdk", "xls"})
 """The binary extensions that text files have, too, or whose format has no signature."""
 
 _NEVER_TEXT = BINARY - _MAY_BE_TEXT
@@ -71,11 +75,6 @@ _ID_FIELD = re.compile(r"(?:^|&)id=([^&]*)")
 _PLAIN_PATH = re.compile(r"/?(?:[a-z_-]*+(?:\.[a-z]{1,5})?|[\d.]++)/?", re.I)
 
 
-def has_signature(name: str) -> bool:
-    """Return whether a file of this name begins with the signature of a binary format, so that it is neither text nor empty."""
-    return extension_of(name) in _NEVER_TEXT
-
-
 def _asks_for_file(url: Url) -> bool:
     """Return whether a link clearly asks for a file, so that no web page can be the right answer."""
     address = f"{url.path}?{url.query}"
@@ -95,7 +94,13 @@ def _hints_at_file(url: Url) -> bool:
 
 def _may_lead_to_file(url: Url) -> bool:
     """Return whether a link is more than the name of a page, such as `/about`: only then can it expire or have a quota."""
-    return bool(url.query) or not _PLAIN_PATH.fullmatch(url.path) or has_token(url.path) or _hints_at_file(url)
+    is_plain = _PLAIN_PATH.fullmatch(url.path) and not (url.query or has_token(url.path))
+    return not is_plain or _names_other_file(url.path) or _hints_at_file(url)
+
+
+def _names_other_file(name: str) -> bool:
+    """Return whether a name has an extension, and it is not that of a page or a server's script."""
+    return bool(extension_of(name)) and not names_page(name)
 
 
 # -- what a page shows --------------------------------------------------------------------------------------------
@@ -103,7 +108,7 @@ def _may_lead_to_file(url: Url) -> bool:
 _TROUBLE = re.compile(
     r"\b(?:(?:quota|limit|bandwidth|traffic) (?:\w{1,9} ){0,3}(?:exceeded|reached|exhausted)"
     r"|(?:exceeded|reached) (?:\w{1,12} ){0,4}(?:quota|limit)|rate.?limited|too many (?:requests|downloads|users|connections)"
-    r"|expired|not found|(?:no longer|not) (?:available|exists?)|unavailable|(?:been|was) (?:deleted|removed)"
+    r"|expired|not found|no such file|(?:no longer|not) (?:available|exists?)|unavailable|(?:been|was) (?:deleted|removed)"
     r"|(?:access|permission) denied|forbidden|unauthori[sz]ed|invalid (?:link|token|key|signature)|try again later"
     r"|(?:under|for) maintenance|something went wrong|error occurred|(?:log|sign).?in required|(?:must|please) (?:log|sign).?in"
     r"|abgelaufen|nicht (?:gefunden|mehr verfügbar)|überschritten|zugriff verweigert|introuvable|expiré|dépassé|no encontrado)",
@@ -227,25 +232,47 @@ def is_pointer(name: str, size: int, head: bytes) -> bool:
     return 0 < size <= MESSAGE_BYTES and not is_wanted and _POINTER.match(head) is not None
 
 
+def find_failed_script(link: str, name: str, body: bytes, media_type: str) -> Obstacle | None:
+    """Return what a short response of a script is, if its form alone shows that it is not the file `name`; else None."""
+    extension, text = extension_of(name), body.decode(errors="replace")
+    is_unnamed_file = extension in ("", *SCRIPTS) and _asks_for_file(split(link))
+    promises_data = is_unnamed_file or is_binary(name) or extension in _TABLES
+    if not text.strip():
+        # A script that fails quietly leaves its default type, which is HTML.
+        has_wrong_type = media_type in HTML and (is_unnamed_file or _names_other_file(name))
+        is_blank = extension in _NEVER_TEXT or has_wrong_type or (is_binary(name) and media_type in OTHER_TEXT)
+        return Obstacle.EMPTY if is_blank else None
+    is_json = media_type.endswith("json") and text.lstrip().startswith("{")
+    is_sentence = media_type in HTML and "<" not in text and _is_sentence(text)
+    return Obstacle.MESSAGE if promises_data and (is_json or is_sentence) else None
+
+
 def find_note(link: str, name: str, size: int, head: bytes, media_type: str = "") -> Obstacle | None:
-    """Return what a short text without HTML is, if it stands in for the file `name`; else None. `size` is in bytes."""
-    if not (0 < size <= MESSAGE_BYTES and may_be_page(size, head)):
+    """Return what a text without HTML is, if it stands in for the file `name`; else None. `size` is in bytes, 0 if unknown."""
+    if not (head and may_be_page(size, head)) or head.startswith(b"#!"):
         return None
-    if is_binary(name) and _refers_to_other_file(name, head):
+    is_short = 0 < size <= MESSAGE_BYTES
+    if is_short and is_binary(name) and _refers_to_other_file(name, head):
         return Obstacle.POINTER
     url, extension, text = split(link), extension_of(name), head.decode(errors="replace")
     has_no_type = extension in ("", *SCRIPTS)
+    is_readable = text.count("\N{REPLACEMENT CHARACTER}") <= MAX_UNREADABLE_SHARE * len(text)
     # The words don't matter if the format can't be text, and the server itself calls the response a text.
-    if has_signature(name) and media_type in OTHER_TEXT and head and "\N{REPLACEMENT CHARACTER}" not in text:
+    if extension in _NEVER_TEXT and media_type in OTHER_TEXT and is_readable:
         return Obstacle.MESSAGE
+    if not is_short:
+        return None
     if is_api_error(head) and (extension in _TABLES or (has_no_type and _asks_for_file(url))):
         return Obstacle.MESSAGE
     if has_no_type:
         may_be_message = _hints_at_file(url) or is_api_error(head)
     else:
-        is_sentence = " " in text and _SENTENCE.fullmatch(text) and not text.lstrip().startswith(("{", "[", "<"))
-        may_be_message = is_binary(name) or (extension not in _PROSE and bool(is_sentence or is_api_error(head)))
+        may_be_message = is_binary(name) or (extension not in _PROSE and (_is_sentence(text) or is_api_error(head)))
     return Obstacle.MESSAGE if may_be_message and _reports_trouble(link, [], text) else None
+
+
+def _is_sentence(text: str) -> bool:
+    return " " in text and bool(_SENTENCE.fullmatch(text)) and not text.lstrip().startswith(("{", "[", "<"))
 
 
 def _refers_to_other_file(name: str, text: bytes) -> bool:
