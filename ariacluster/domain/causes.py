@@ -59,6 +59,8 @@ class Cause(Enum):
     """A server doesn't have the file."""
     FOLDER_LINK = auto()
     """The link of a file leads to a folder."""
+    NO_NODE_MAY_LIST = auto()
+    """Only certain nodes may ask a folder's server, and none of them answers."""
     UNKNOWN_HOST = auto()
     """A server's name was not found."""
     SUSPECT_ANSWER = auto()
@@ -266,6 +268,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.TOKEN_NEEDED: ("auth.token_needed",),
     Cause.NOT_PERMITTED: ("auth.admin_needed", "auth.read_only", "auth.owner_needed"),
     Cause.LOCK_UNCONFIRMED: ("auth.unconfirmed", "auth.unconfirmed_no_path"),
+    Cause.NO_NODE_MAY_LIST: ("listing.no_tagged_node", "listing.pinned_node_away"),
     Cause.NOTIFICATION_UNCONFIRMED: ("notify.unconfirmed",),
 }
 """The exact codes of the messages that report each cause. A code has at most one cause, and most have none."""

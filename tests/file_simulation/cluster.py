@@ -326,6 +326,9 @@ class _Peers(FakePeerClient):
             self._cluster.active_at = time.time()
         return data[::-1] if self._cluster.rng.random() < self._cluster.damage else data
 
+    async def query_source(self, member: Member, query) -> bytes:
+        return await self._request(member.api_address, lambda node: node.tagged_sources.answer(query))
+
     async def fetch_digests(self, member: Member, ref: FilesRef, number: int, first: int) -> bytes:
         return await self._request(member.api_address, lambda node: node.transfer_server.digests(ref, number, first))
 

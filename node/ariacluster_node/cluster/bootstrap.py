@@ -463,7 +463,8 @@ class Bootstrap:
             if other.node_id == me.id and other.run_id != self._local_node.run_id:
                 raise StartFailed(
                     f"This node ({me.id}) is already running as {other.node_name} at {other.api_address}. Was its data folder "
-                    "copied? Start this one with an empty data folder (--data)."
+                    "copied? Start this one with an empty data folder (--data). If this is the original, stop the other one "
+                    "and empty its data folder instead."
                 )
 
     def _report_refusal(self, api_address: str, error: AriaClusterError) -> None:

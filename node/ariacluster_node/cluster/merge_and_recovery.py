@@ -62,6 +62,8 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.merge_rules import (
     after_removal,
     export_commands,
+    keeping_tags,
+    missing_tags,
     restrict_import,
     resume_notifications,
     without_history,
@@ -101,6 +103,9 @@ A member of the old cluster, which can prove the claim, may have moved there mea
 
 MAX_UNPROVEN = 1000
 """Limit for the remembered clusters that claimed to be our successor. A stranger can announce any number."""
+
+TAG_TRIES = 3
+"""How often an import tries to add tags to a task. That is refused if the task changes at the same moment."""
 
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to import the state."""
@@ -716,7 +721,10 @@ class ClusterMerge:
         commands = export_commands(state, source, replaces_source=replaces_source, recovers=created_target)
         names = ImportedNames(state.members.values(), self.replica.committed.members.values())
         while batch := list(map(names.adapt, islice(commands, CHUNK_SIZE))):
-            await self._import_commands(batch)
+            await self._import_commands([keeping_tags(command, self.replica.committed.tasks) for command in batch])
+        for _ in range(TAG_TRIES):
+            if tagging := list(missing_tags(state.tasks, self.replica.committed.tasks)):
+                await self._import_commands(tagging)
         if replaces_source and created_target and (marks := resume_notifications(state, self.replica.committed)):
             await self._import_commands([*marks])
 
@@ -742,7 +750,7 @@ class ClusterMerge:
                     await self._import_commands(commands[:middle])
                     await self._import_commands(commands[middle:])
                     return
-                smaller = [_without_history(command) for command in commands]
+                smaller = [without_history(command) for command in commands]
                 if smaller == commands:
                     log.error("task not imported: too large", what=_name(commands[0]), reason=error.detail)
                     return
@@ -776,14 +784,6 @@ def _without_credentials(into: Membership) -> Membership:
     if access.lock is None:
         return into
     return msgspec.structs.replace(into, access=Access(access.version - 1, access.certificates, create_lock(None)))
-
-
-def _without_history(command: Command) -> Command:
-    return (
-        msgspec.structs.replace(command, imported=without_history(command.imported))
-        if isinstance(command, ImportTask)
-        else command
-    )
 
 
 def _name(command: Command) -> str:

@@ -195,7 +195,7 @@ class NodeRemoval:
             commands = [MarkLost(member.id, self._heard_at(member)), Register(renamed), *commands]
             if not member.folder_marker:
                 # Its folder's id has gone to a node that could not ask it. With that id, the partial downloads pass on, too.
-                restore = set_folder(state, member, replacement.folder_marker, is_away=member.folder_away)
+                restore = set_folder(self.replica.state, member, replacement.folder_marker, is_away=member.folder_away)
                 commands = [*restore, *commands]
         if removed.id == self.replica.node_id:
             # The others may disconnect a node before it has seen its own removal in the log. It then starts a cluster of its

@@ -152,6 +152,8 @@ def folder_to_leave(task: Task, held: list[str], target: Member, source: Member 
         raise Conflict("file_error.not_there", name=name_of(task), node=source.name, field="from")
     folder = source.folder if source else next((other for other in held if other != target.folder), "")
     if folder == target.folder or held == [target.folder]:
+        if (copy := task.copy_in(target.folder)) and copy.state is CopyState.DAMAGED:
+            raise Conflict("file_error.not_intact", name=name_of(task))
         raise Conflict("file_error.same_node", node=target.name)
     count = task.spec.copies or 1
     if not isinstance(count, int) or (target.folder in held and len(held) <= count):

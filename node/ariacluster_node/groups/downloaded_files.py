@@ -49,6 +49,8 @@ class KnownFile(NamedTuple):
     """Whether a node uses an identical file that was already in its folder (`ManifestFile.is_borrowed`): the user's."""
     is_moved_away: bool = False
     """Whether a user has taken the file from a group that `accepts_moved_files`, now or before its entry was dropped."""
+    is_left_over: bool = False
+    """Whether a keeper still has the file in a model whose commit lacks it, as after its disk was rolled back."""
 
     @property
     def moved_entry(self) -> Entry:
@@ -173,6 +175,9 @@ def _judge_file(group: Task, number: int, entry: Entry, evidence: _PageEvidence)
     file = _judge_download(group, number, entry, evidence)
     if entry.is_dropped and entry.is_moved_away:
         return file._replace(is_moved_away=True, validator=entry.version)
+    kept = (rows[number].file for rows in evidence.settled if number in rows)
+    if entry.is_superseded and any(row.name and row.path for row in kept):
+        return file._replace(is_left_over=True)
     row = evidence.tidied.get(number)
     if row and row.file.is_for(file.entry) and _was_taken(row):
         return file._replace(is_moved_away=True, validator=row.file.validator)

@@ -114,6 +114,7 @@ class FolderPlanner:
         # A moved file is compared only if a newer version would be downloaded.
         differences = await self._compare([pair for pair in pairs if self._plan.replaces or not pair[0].is_moved_away])
         async for file, listed in in_turns(pairs):
+            self._plan.has_gaps |= file.is_left_over
             updated = self._at_commit(file.entry)
             if file.is_moved_away:
                 entry = self._plan_moved_file(file, listed, differences.get(file.entry.path))

@@ -44,8 +44,9 @@ _HUB_REFUSALS = {
     Cause.NO_REPOSITORY,
     Cause.NO_REVISION,
     Cause.NOT_IN_REPOSITORY,
+    Cause.NO_NODE_MAY_LIST,
 }
-"""The errors that show that a hub works. After any other, a model is added at a commit that the cluster has stored."""
+"""The errors that don't show that a hub is down. After any other, a model is added at a commit that the cluster has stored."""
 
 
 @dataclass(frozen=True, kw_only=True)

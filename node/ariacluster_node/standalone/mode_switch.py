@@ -372,5 +372,5 @@ class Standalone(Fallback):
 def _fit_into_log_entry(command: Command) -> Command:
     """Return the command, with its task's long lists removed if it is an import that is too large for a log entry."""
     if isinstance(command, ImportTask) and log_codec.encoded_size(command) > MAX_ROW_BYTES:
-        return replace(command, imported=merge_rules.without_history(command.imported))
+        return merge_rules.without_history(command)
     return command

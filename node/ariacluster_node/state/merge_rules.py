@@ -55,6 +55,27 @@ def resolve_conflict(first: Task, second: Task) -> Task:
     return max(first, second, key=_precedence)
 
 
+def with_tags_of(task: Task, other: Task | None) -> Task:
+    """Return the task with the required tags of another version of it, too. A tag may be all that keeps it in a VPN."""
+    if other is None or other.spec.tags.keys() <= task.spec.tags.keys():
+        return task
+    return msgspec.structs.replace(task, spec=msgspec.structs.replace(task.spec, tags=other.spec.tags | task.spec.tags))
+
+
+def keeping_tags(command: Command, known: Mapping[str, Task]) -> Command:
+    """Return an import command that takes no required tag from a `known` task, even if its version wins."""
+    if not isinstance(command, ImportTask):
+        return command
+    return msgspec.structs.replace(command, imported=with_tags_of(command.imported, known.get(command.imported.id)))
+
+
+def missing_tags(imported: Mapping[str, Task], known: Mapping[str, Task]) -> Iterator[Command]:
+    """Yield the commands that give the `known` tasks the required tags of their `imported` versions, which have lost."""
+    for task_id, other in imported.items():
+        if (task := known.get(task_id)) and (tagged := with_tags_of(task, other)) is not task:
+            yield ImportTask(tagged, replaces=task_hash(task))
+
+
 def recency(listing: StoredListing) -> tuple[int, int]:
     """Return a sort key that puts the more up-to-date listing of a group last.
 
@@ -83,14 +104,18 @@ def has_valid_counters(task: Task) -> bool:
     return all(0 <= number < 2**53 for number in counters) and all(abs(number) < 2**53 for number in signed)
 
 
-def without_history(task: Task) -> Task:
-    """Return the task without its long fields: the list of files, the bitfield, and all failures but the last."""
+def without_history(command: Command) -> Command:
+    """Return an import command without its task's long fields: the list of files, the bitfield, and the earlier failures."""
+    if not isinstance(command, ImportTask):
+        return command
+    task = command.imported
     result = msgspec.structs.replace(task.result, files=()) if task.result else None
     copies = tuple(msgspec.structs.replace(copy, paths=None, damage="", error="") for copy in task.copies)
     checkpoint = msgspec.structs.replace(task.checkpoint, pieces=b"") if task.checkpoint else None
-    return msgspec.structs.replace(
+    task = msgspec.structs.replace(
         task, checkpoint=checkpoint, result=result, copies=copies, failures=task.failures[-1:]
     )
+    return msgspec.structs.replace(command, imported=task)
 
 
 def _precedence(task: Task) -> tuple[object, ...]:

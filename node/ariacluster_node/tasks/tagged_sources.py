@@ -92,7 +92,8 @@ class TaggedSources:
 
     def _no_node(self, spec: TaskSpec) -> ListingFailed:
         if spec.node and not spec.tags:
-            return ListingFailed("listing.pinned_node_away", node=self.replica.state.name_of(spec.node))
+            names = (member.name for member in self.replica.state.members.values() if spec.node in member.references)
+            return ListingFailed("listing.pinned_node_away", node=next(names, self.replica.state.name_of(spec.node)))
         needs = [f"{key}={value}" for key, value in sorted(spec.tags.items())]
         if self._needs_torrent_node(spec):
             needs.append(self.replica.state.settings.torrent_nodes)

@@ -194,6 +194,33 @@ async def test_two_lists_are_noticed_and_a_recovery_unites_them(tmp_path: Path, 
         await cluster.whole()
 
 
+@pytest.mark.parametrize("recovers", ["rolled back", "other"])
+async def test_required_tag_outlasts_a_later_edit_on_the_rolled_back_node(tmp_path: Path, recovers: str) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster:
+        leader, other = await roles(cluster)
+        await add_paused(leader, "secret")
+        [task] = await ask(leader, "GET", "/tasks")
+        path = f"/tasks/{task['id']}"
+        await take_snapshot(leader)
+        await cluster.whole()
+        await ask(other, "PATCH", path, {"tags": {"vpn": "yes"}})
+        await kill(other)
+        await roll_back(leader)
+        await leader.ready()
+        await ask(leader, "PATCH", path, {"priority": "high"})
+        await start(other)
+        for node in (leader, other):
+            await wait_for_problem(node, "cluster.diverged")
+        await recover(leader if recovers == "rolled back" else other)
+        await cluster.whole()
+
+        async def has_both_edits() -> bool:
+            found = await ask(other, "GET", path)
+            return (found["tags"], found["priority"]) == ({"vpn": "yes"}, "high")
+
+        await until(has_both_edits, "the newer version has the older one's tag")
+
+
 async def test_node_that_is_rolled_back_to_the_time_of_its_vote_is_noticed(tmp_path: Path) -> None:
     """Both nodes then lead."""
     async with nodes.cluster(tmp_path, 2) as cluster:

@@ -417,11 +417,11 @@ async def test_body_without_a_length_must_have_the_size_from_its_redirect(node: 
     def script(request: Request) -> Response:
         if request.path == "/stored":
             return chunked(SMALL)
-        return Response(302, {"Location": "/stored", "X-Linked-Size": request.query})
+        return Response(302, {"Location": "/stored", "X-Linked-Size": request.query["size"]})
 
     async with scripted(script) as server:
-        await assert_downloads(node, f"{server.url}/whole.bin?{len(SMALL)}", SMALL)
-        assert await first_error(node, f"{server.url}/cut.bin?{2 * len(SMALL)}")
+        await assert_downloads(node, f"{server.url}/whole.bin?size={len(SMALL)}", SMALL)
+        assert await first_error(node, f"{server.url}/cut.bin?size={2 * len(SMALL)}")
 
 
 async def test_redirect_with_dots_leads_to_gzip_members_with_a_newline_after_them(node: Node) -> None:

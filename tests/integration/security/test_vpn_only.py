@@ -6,9 +6,11 @@ import pytest
 
 from ariacluster.domain.errors import NotAFolder
 from tests.integration.files.steps import ask, completed, task_when
+from tests.integration.groups.test_keepers import add, request_for
 from tests.support import nodes
 from tests.support.folders import files_in
 from tests.support.servers.origin import serving
+from tests.support.servers.salted_hub import salted_hub
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -42,6 +44,16 @@ async def test_folder_is_listed_and_synced_by_a_node_that_may_run_it(tmp_path, p
         await pi.stop()
         status, problem = await nas.post(f"/groups/{folder['id']}/sync", {})
         assert (status, problem["detail_code"]) == (422, refusal)
+
+
+async def test_model_is_not_called_current_while_its_node_is_away(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, names=["nas", "pi"]) as cluster, salted_hub("org/m", {"m.bin": b"old"}) as hub:
+        nas, pi = cluster.nodes
+        defaults = {"node": "pi", "deliver_to": "nas"}
+        await add(nas, hub, defaults=defaults)
+        await pi.stop()
+        status, problem = await nas.post("/groups", request_for(hub, defaults=defaults, replace=True))
+        assert (status, problem["detail_code"]) == (422, "listing.pinned_node_away")
 
 
 async def test_only_a_torrent_node_fetches_a_torrent_file(tmp_path: Path) -> None:

@@ -131,7 +131,7 @@ class FakePeerClient:
         raise NotImplementedError("only the real gateway asks relays")
 
     async def query_source(self, member: Member, query: object) -> bytes:
-        raise NotImplementedError("only real nodes list folders for each other")
+        return await (await self._call("query_source", member.api_address)).tagged_sources.answer(query)
 
     async def fetch_rows(self, member: Member, request: RowsRequest) -> Rows:
         return await (await self._call("fetch_rows", member.api_address)).task_files.own_rows(request)

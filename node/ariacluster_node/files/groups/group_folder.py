@@ -109,7 +109,7 @@ async def first_outdated(
 ) -> tuple[int, Entry] | None:
     """Return the number and entry of a file that this folder has never had, or only in an earlier version. No file is read.
 
-    If `numbers` are given, only these files count.
+    That includes a file which the model's commit no longer has. If `numbers` are given, only these files count.
     """
     listing = group.listing
     assert listing is not None
@@ -120,9 +120,15 @@ async def first_outdated(
         entries = {number: page[number] for number in wanted if number in page}
         rows = await files.from_manifests(partial(Manifests.files_of, manifest_id=group.id, numbers=entries))
         async for number, entry in in_turns(entries.items()):
-            if not entry.is_dropped and (number not in rows or rows[number].changed_at < entry.changed_at):
+            if _is_outdated(rows.get(number), entry):
                 return number, entry
     return None
+
+
+def _is_outdated(row: ManifestFile | None, entry: Entry) -> bool:
+    if entry.is_dropped:
+        return entry.is_superseded and row is not None and bool(row.path)
+    return row is None or row.changed_at < entry.changed_at
 
 
 async def _recognize_users_files(context: TransferContext, group: Task, head: Manifest) -> None:
