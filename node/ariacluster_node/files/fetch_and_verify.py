@@ -189,8 +189,8 @@ class CopyFetcher:
         copy = task.copy_in(self._files.folder)
         if task.result and task.listing and copy and copy.state is CopyState.DAMAGED:
             with suppress(Unavailable):  # Without the listing, nothing speaks against the files.
-                for fault in (await self._version_faults(task, numbers)).values():
-                    raise fault
+                if faults := await self._version_faults(task, numbers):
+                    raise next(iter(faults.values()))
 
     async def _compare_with_listing(self, group: Task) -> dict[int, AriaClusterError]:
         """Return the `_version_faults` of all files, and remember if there are none."""

@@ -69,7 +69,7 @@ TRY_GET = frozenset({400, 403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
 
 _BUSY = frozenset({408, 502, 503, 504, 511})
-"""Statuses that say nothing about the login that a server wants. 429 does: it may be a limit only for guests."""
+"""Statuses that say nothing about the login that a server wants. 429 is left out: it may be a limit only for guests."""
 
 _CRASHED = frozenset({400, 500, 502, 503})
 """Statuses of a script that can't handle HEAD, or a request without its query."""
