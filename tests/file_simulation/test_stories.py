@@ -294,11 +294,12 @@ class OnlyOnSilentKeeper(Story):
         node = self._cluster.machines["b"].node
         assert node
         await self._do("stall server")
-        request = GroupCreate(url=link_of(INDEX), defaults=TaskCreate(node="a", deliver_to="all"))
+        request = GroupCreate(url=link_of(INDEX), defaults=TaskCreate(prefer_tags={"name": "a"}, deliver_to="all"))
         await answered(node, node.groups.add(request, by_owner=True))
         path = f"{INDEX}/config"
         await until(lambda: all(path in folder.files for folder in self._disks.folders))
         await asyncio.sleep(0.5)
+        assert self._task.node == self._cluster.machines["a"].id
         self._cluster.machines["a"].kill()
         for folder in self._disks.folders[1:]:
             self._disks.take(folder, path)
