@@ -250,6 +250,7 @@ class GroupSteps(Steps):
         taken = (group for group in groups if "storage.name_taken_by_other" in group.reason)
         obstructed = [group for group in taken if any(group.id in visitors for visitors in shared)]
         for group in obstructed:
+            self._take_files_of_former_keepers(group)
             await self._sync_as_sole_owner(self._node(), group)
         passing = [group for group in groups if "group.passing_commit" in group.reason and group.spec.node]
         for group in passing:
@@ -257,6 +258,19 @@ class GroupSteps(Steps):
             await answered(node, node.task_actions.edit(group.id, TaskPatch(node=None)))
             await self._sync_as_sole_owner(node, self._cluster.truth.tasks[group.id])
         return bool(obstructed or passing)
+
+    def _take_files_of_former_keepers(self, group: Task) -> None:
+        """Take away the files that another group has left in the way, because they were its last unedited ones."""
+        state = self._cluster.truth
+        if (member := state.members.get(group.node)) is None:
+            return
+        folder = self._cluster.machines[member.name].folder
+        for path, file in list(folder.files.items()):
+            other = state.tasks.get(file.task)
+            copy = other.copy_in(member.folder) if other else None
+            if other and other.id != group.id and not (copy and copy.is_keeper) and path in group.reason:
+                self._note(f"the user moves {folder.name}/{path} of {self._disks.take(folder, path).task} away")
+                (folder.root / path).unlink()
 
     async def give_up_lost_files(self) -> bool:
         """Exclude the files that nobody can send, as the error of their group advises. Return whether there were any."""
