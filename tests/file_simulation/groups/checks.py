@@ -179,7 +179,7 @@ class GroupChecks:
             yield from (self._markers[copy.folder] for copy in group.copies if copy.job is CopyJob.USER and copy.error)
 
     def _waiting_for_user(self, group: Task) -> Iterator[Folder]:
-        """Yield the late keepers whose folders belong to another download, or have a removed one's commit, and report that."""
+        """Yield the late keepers whose folders belong to another download, or have a commit that must stay, and report that."""
         for copy in (copy for copy in group.copies if copy.job):
             folder = self._markers[copy.folder]
             others = (self._disks.visitors[folder] & self._groups.keys()) - {group.id}
@@ -187,7 +187,8 @@ class GroupChecks:
                 yield folder
             elif copy.error.startswith("group.earlier_commit"):
                 writers = {folder.files[path].task for path in self._of_other_commits(group, folder)}
-                if writers & self._disks.removed:
+                # Canceling an update withdraws the request to replace files.
+                if writers & self._disks.removed or (writers and not group.listing.replace_asked_at):
                     yield folder
 
     def when_finished(self) -> Iterator[str]:
