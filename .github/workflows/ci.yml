@@ -46,7 +46,7 @@ jobs:
       # Editable, because `python -m pytest` imports the checkout's `ariacluster` in any case.
       - run: python -m pip install --constraint requirements.lock --editable . pytest pytest-asyncio pytest-timeout
       - run: python -m pytest --confcutdir tests/contract/host tests/contract/host
-      - run: python -m pytest --confcutdir tests/platforms tests/platforms
+      - run: python -m pytest --confcutdir tests/contract/platforms tests/contract/platforms
         if: ${{ !cancelled() }}
       - name: Install and remove the service
         if: ${{ !cancelled() }}

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.soak.rounds import soak
-from tests.soak.year import play_year
+from tests.lab.soak.rounds import soak
+from tests.lab.soak.year import play_year
 
 from . import available
 

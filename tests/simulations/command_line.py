@@ -11,19 +11,19 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.file_simulation import mutations as files
-from tests.file_simulation.checksums import mutations as checksums
-from tests.file_simulation.checksums.rounds import ChecksumRound
-from tests.file_simulation.followers import mutations as followers
-from tests.file_simulation.followers.rounds import FollowerRound
-from tests.file_simulation.groups import mutations as groups
-from tests.file_simulation.groups.rounds import GroupRound
-from tests.file_simulation.rounds import Round as FileRound
-from tests.file_simulation.timeline import Broken
-from tests.home_simulation import mutations as homes
-from tests.home_simulation.rounds import Round as HomeRound
-from tests.home_simulation.year import mutations as years
-from tests.home_simulation.year.rounds import Year
+from tests.simulations.files import mutations as files
+from tests.simulations.files.checksums import mutations as checksums
+from tests.simulations.files.checksums.rounds import ChecksumRound
+from tests.simulations.files.followers import mutations as followers
+from tests.simulations.files.followers.rounds import FollowerRound
+from tests.simulations.files.groups import mutations as groups
+from tests.simulations.files.groups.rounds import GroupRound
+from tests.simulations.files.rounds import Round as FileRound
+from tests.simulations.files.timeline import Broken
+from tests.simulations.homes import mutations as homes
+from tests.simulations.homes.rounds import Round as HomeRound
+from tests.simulations.years import mutations as years
+from tests.simulations.years.rounds import Year
 from tests.support.seeds import add_seed_arguments, chosen_seeds, repeated_by
 
 

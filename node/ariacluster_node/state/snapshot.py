@@ -27,7 +27,8 @@ from ariacluster_node.state.origin_servers import Hold, Outage
 SCHEMA = 9
 """The version of the snapshot format.
 
-After a release, a new field gets a default instead of a new version, so that its snapshots stay readable; see `tests/formats`.
+After a release, a new field gets a default instead of a new version, so that its snapshots stay readable.
+`tests/contract/formats` checks that.
 """
 
 ITEMS_PER_PART = 256

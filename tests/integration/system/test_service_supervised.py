@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 from ariacluster.cli.main import main
-from tests.platforms.nodes import Node, fetch, until
+from tests.contract.platforms.nodes import Node, fetch, until
 from tests.support.service_managers import pretending
 
 pytestmark = [pytest.mark.integration, pytest.mark.medium]

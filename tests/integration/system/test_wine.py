@@ -14,7 +14,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.needs_sources, pytest.mark.ow
 
 # Each system call of a node waits for its turn at Wine's server. Next to other tests, three nodes need minutes to start.
 @pytest.mark.parametrize(
-    "folder", ["tests/contract/host", pytest.param("tests/platforms", marks=[pytest.mark.slow, pytest.mark.serial])]
+    "folder",
+    ["tests/contract/host", pytest.param("tests/contract/platforms", marks=[pytest.mark.slow, pytest.mark.serial])],
 )
 def test_portable_tests_pass_under_wine(folder: str, tmp_path: Path) -> None:
     environment = os.environ | wine.create_prefix(tmp_path)

@@ -9,7 +9,7 @@ import pytest
 from ariacluster.timing import loop_time
 from ariacluster_node.links.handshake_queue import MAX_TURNS, HandshakeQueue
 from ariacluster_node.peers.pacing import SLOW_HANDSHAKE_S
-from tests.file_simulation.loop import VirtualLoop
+from tests.simulations.files.loop import VirtualLoop
 
 SIZE = 20
 FIRST = [f"m{number}" for number in range(MAX_TURNS)]

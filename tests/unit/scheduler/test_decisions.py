@@ -1,4 +1,4 @@
-"""Single scheduling decisions. See also tests/properties and tests/scenarios."""
+"""Single scheduling decisions. See also tests/properties and tests/simulations/scenarios."""
 
 from collections.abc import Sequence
 from typing import Any

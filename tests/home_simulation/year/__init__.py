@@ -1,1 +1,0 @@
-"""Plays the year of `tests/year` on simulated machines."""
