@@ -34,7 +34,7 @@ async def listen() -> list[DiscoveredNode]:
     """Return the nodes found by mDNS; none if the node package is not installed."""
     try:
         process = await asyncio.create_subprocess_exec(
-            *node_module_command("discover"),
+            *node_module_command("cluster.mdns.list_nodes"),
             str(DISCOVERY_TIMEOUT_S),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,

@@ -1,6 +1,6 @@
 """The node: one process per machine, with one package per feature.
 
-Entry point: `main.py` reads the flags, `node.py` starts and stops the node, and `wiring.py` connects its parts.
+Entry point: `main.py` reads the flags, `node.py` starts and stops the node, and `wiring/core.py` connects its parts.
 
 Invariants: see `ARCHITECTURE.md`.
 """

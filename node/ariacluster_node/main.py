@@ -17,7 +17,7 @@ from ariacluster.host.sockets import ignore_late_resets
 from ariacluster.host.terminal import prepare_streams
 from ariacluster.line_breaks import wrapped_for
 from ariacluster.node_settings import Settings
-from ariacluster_node import terminal_messages
+from ariacluster_node.events import terminal_messages
 from ariacluster_node.node import Node
 from ariacluster_node.system import lifecycle, logs
 from ariacluster_node.system.systemd import SystemdNotifier

@@ -1,4 +1,4 @@
-"""Start and stop one node: open its folders, ports, aria2 and consensus, and run the services of `wiring.py` on them."""
+"""Start and stop one node: open its folders, ports, aria2 and consensus, and run the services of `wiring/core.py` on them."""
 
 import asyncio
 import contextlib
@@ -23,7 +23,6 @@ from ariacluster.node_settings import TEMPORARY_NODE, Settings
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster.protocol.routes import WEB_LOGIN_LINK
-from ariacluster_node import terminal_messages
 from ariacluster_node.api.request_guard import RequestGuard
 from ariacluster_node.api.server import client_limits, webapp_process, webapp_proxy
 from ariacluster_node.api.server.certificate_names import host_for_links, names_in
@@ -36,6 +35,7 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.address_choice import OwnAddresses
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
+from ariacluster_node.events import terminal_messages
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
 from ariacluster_node.extras.all import set_up_extras
 from ariacluster_node.gateway.connections import OriginNetwork
@@ -68,7 +68,7 @@ from ariacluster_node.system.machine import (
     host_name,
 )
 from ariacluster_node.system.systemd import SystemdNotifier
-from ariacluster_node.wiring import Adapters, Engine, Wiring
+from ariacluster_node.wiring.core import Adapters, Engine, Wiring
 
 log = structlog.get_logger()
 

@@ -91,7 +91,7 @@ async def only_announced(lab: Lab, listener: Host, *hosts: Host) -> None:
     expected, heard = {host.name for host in hosts}, set[str]()
 
     async def all_heard() -> bool:
-        found = await listener.exec(sys.executable, "-m", "ariacluster_node.discover", "1.5")
+        found = await listener.exec(sys.executable, "-m", "ariacluster_node.cluster.mdns.list_nodes", "1.5")
         heard.update(json.loads(line)["name"] for line in found.output.splitlines())
         return heard >= expected
 

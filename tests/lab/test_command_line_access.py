@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from tests.support.commands import ROOT
 from tests.support.waiting import until
 
 from . import available
@@ -184,6 +185,6 @@ async def test_quick_start_stays_out_of_a_neighbors_new_cluster() -> None:
         neighbor, own = lab.hosts
         await form_cluster(lab, [neighbor])
         url = (await lab.origin()).url("/bytes/1000/a.iso")
-        ran = await own.exec(sys.executable, "-m", "ariacluster_node.quick_start", "--no-ui", url)
+        ran = await own.exec(sys.executable, str(ROOT / "scripts/quick_start.py"), "--no-ui", url)
         assert ran.code == 0, ran.output
         assert (len(await neighbor.get("/nodes")), await neighbor.get("/tasks")) == (1, [])

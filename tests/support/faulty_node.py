@@ -16,7 +16,7 @@ import msgspec
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.task import name_of
-from ariacluster_node import main, node, wiring
+from ariacluster_node import main, node
 from ariacluster_node.aria2 import gateway_jobs, linked_documents
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.files import copy_placement
@@ -27,6 +27,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.system import lifecycle
+from ariacluster_node.wiring import core as wiring
 from ariacluster_node.worker import completion, reconcile, reuse
 from ariacluster_node.worker.plan_execution import ActionRunner
 

@@ -47,11 +47,12 @@ state_machine.HANDLERS[Shout] = _shout
 
 from aiohttp import web  # noqa: E402
 
-from ariacluster_node import main, node, wiring  # noqa: E402
+from ariacluster_node import main, node  # noqa: E402
 from ariacluster_node.api.app import make_app  # noqa: E402
 from ariacluster_node.api.responses import json_response  # noqa: E402
 from ariacluster_node.api.services import SERVICES, Services  # noqa: E402
 from ariacluster_node.state.replica import Replica  # noqa: E402
+from ariacluster_node.wiring import core as wiring  # noqa: E402
 
 
 class Order(msgspec.Struct):

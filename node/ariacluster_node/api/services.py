@@ -18,7 +18,7 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.node_removal import NodeRemoval
 from ariacluster_node.cluster.status.resources import ClusterStatus
-from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.cluster_settings.service import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.groups.add_and_sync import Groups
@@ -45,7 +45,7 @@ from ariacluster_node.worker.usage_meter import UsageMeter
 
 
 class Services(Protocol):
-    """The services of a node that its handlers may use. `wiring.py` creates them."""
+    """The services of a node that its handlers may use. `wiring/core.py` creates them."""
 
     task_actions: TaskActions
     node_actions: NodeActions

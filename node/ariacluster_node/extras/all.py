@@ -4,7 +4,7 @@ from ariacluster_node.extras.aria2_rpc import setup as aria2_rpc
 from ariacluster_node.extras.arrivals import setup as arrivals
 from ariacluster_node.extras.hf_cache import setup as hf_cache
 from ariacluster_node.extras.hub_mirror import setup as hub_mirror
-from ariacluster_node.wiring import Wiring
+from ariacluster_node.wiring.core import Wiring
 
 EXTRAS = (aria2_rpc, arrivals, hf_cache, hub_mirror)
 

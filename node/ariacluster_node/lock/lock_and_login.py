@@ -26,7 +26,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.cluster_settings import without_secrets
+from ariacluster_node.cluster_settings.service import without_secrets
 from ariacluster_node.lock.authentication import Authenticator, digest_of, unexpired
 from ariacluster_node.lock.guess_limit import GuessLimit
 from ariacluster_node.peers.access import Lock, Token

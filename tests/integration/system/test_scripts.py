@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import runpy
 import shutil
 import sys
 import tomllib
@@ -13,7 +14,6 @@ from signal import SIGHUP, SIGINT, SIGTERM, Signals
 import pytest
 from packaging.requirements import Requirement
 
-from ariacluster_node.quick_start import split_arguments
 from tests.support import ports, processes
 from tests.support.commands import ROOT, output_of
 from tests.support.processes import Process
@@ -52,6 +52,7 @@ def run(home: Path, *arguments: str) -> AbstractAsyncContextManager[Process]:
     ],
 )
 def test_options_go_to_the_program_that_has_them(given: str, for_node: str, for_add: str) -> None:
+    split_arguments = runpy.run_path(str(ROOT / "scripts/quick_start.py"))["split_arguments"]
     assert split_arguments(given.split()) == (for_node.split(), for_add.split())
 
 

@@ -42,7 +42,7 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.lifecycle import keep_running
-from ariacluster_node.wiring import Adapters, Engine, Wiring
+from ariacluster_node.wiring.core import Adapters, Engine, Wiring
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.downloader import FakeDownloader
 from tests.support.fakes.locality import FakeLocality

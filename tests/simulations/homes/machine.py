@@ -32,7 +32,7 @@ from ariacluster_node.raft.thread import RaftThread
 from ariacluster_node.state.commands import COMMAND_VERSION, Admit
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.wiring import Adapters, Engine, Wiring
+from ariacluster_node.wiring.core import Adapters, Engine, Wiring
 from tests.simulations.files.loop import PROCESS
 from tests.support.control_file import control_file
 from tests.support.fakes.downloader import FakeDownloader

@@ -18,8 +18,8 @@ from ariacluster.messages import message
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.server import client_limits
-from ariacluster_node.hooks import Service
 from ariacluster_node.state.commands import Assign, Command, Complete, Fail, Pause, Register, Submit
+from ariacluster_node.wiring.hooks import Service
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode
 from tests.support.resources import task_id
 from tests.support.waiting import until

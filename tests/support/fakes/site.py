@@ -37,7 +37,7 @@ from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.disk_space import DiskSpace
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.wiring import Adapters, Engine, Wiring
+from ariacluster_node.wiring.core import Adapters, Engine, Wiring
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast

@@ -16,7 +16,7 @@ import structlog
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
-from ariacluster_node import terminal_messages
+from ariacluster_node.events import terminal_messages
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system import logs
 

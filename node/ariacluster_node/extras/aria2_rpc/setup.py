@@ -12,7 +12,7 @@ from ariacluster_node.extras.aria2_rpc.secret import MIN_CHARS, Secret
 from ariacluster_node.extras.aria2_rpc.task_lists import TaskLists
 from ariacluster_node.extras.aria2_rpc.tell_status import StatusReader
 from ariacluster_node.lock.guess_limit import GuessLimit
-from ariacluster_node.wiring import Wiring
+from ariacluster_node.wiring.core import Wiring
 
 log = structlog.get_logger()
 

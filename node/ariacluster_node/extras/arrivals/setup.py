@@ -1,7 +1,7 @@
 """Connect the arrival command to a node."""
 
 from ariacluster_node.extras.arrivals.arrival_command import Arrivals
-from ariacluster_node.wiring import Wiring
+from ariacluster_node.wiring.core import Wiring
 
 
 def set_up(node: Wiring) -> None:

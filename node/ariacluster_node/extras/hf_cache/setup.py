@@ -3,7 +3,7 @@
 from ariacluster.domain.hub_links import HubFolder
 from ariacluster_node.extras.hf_cache.blobs import CachedBlobs
 from ariacluster_node.extras.hf_cache.reconciler import HfCacheReconciler
-from ariacluster_node.wiring import Wiring
+from ariacluster_node.wiring.core import Wiring
 
 
 def set_up(node: Wiring) -> None:

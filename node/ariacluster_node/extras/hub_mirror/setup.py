@@ -13,7 +13,7 @@ from ariacluster_node.extras.hub_mirror.ollama_manifests import OllamaManifests
 from ariacluster_node.extras.hub_mirror.public_models import PublicModels
 from ariacluster_node.extras.hub_mirror.ranges import HubRanges
 from ariacluster_node.extras.hub_mirror.stored_listing import list_stored
-from ariacluster_node.wiring import Wiring
+from ariacluster_node.wiring.core import Wiring
 
 
 def set_up(node: Wiring) -> None:

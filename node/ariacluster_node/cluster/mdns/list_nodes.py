@@ -1,4 +1,4 @@
-"""`python -m ariacluster_node.discover SECONDS`: list the nodes on the LAN.
+"""`python -m ariacluster_node.cluster.mdns.list_nodes SECONDS`: list the nodes on the LAN.
 
 The CLI runs this program when it knows no node, so that it need not import zeroconf itself. The program announces nothing. It
 prints one JSON object per node as soon as that is found, with `name`, `cluster`, `cluster_id` and `url`.

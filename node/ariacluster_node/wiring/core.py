@@ -50,7 +50,7 @@ from ariacluster_node.cluster.status.reachability import Reachability
 from ariacluster_node.cluster.status.resources import ClusterStatus
 from ariacluster_node.cluster.unasked_joins import UnaskedJoins
 from ariacluster_node.cluster.voter_changes import VoterChanges
-from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.cluster_settings.service import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
@@ -76,7 +76,6 @@ from ariacluster_node.groups.planner import Planner
 from ariacluster_node.groups.standalone_merge import merge_listings
 from ariacluster_node.groups.sync_timer import SyncTimer
 from ariacluster_node.groups.targets import Targets
-from ariacluster_node.hooks import Hooks, Service, calling_all
 from ariacluster_node.links.call_backs import CallBacks
 from ariacluster_node.links.table import LinkTable
 from ariacluster_node.lock.authentication import Authenticator
@@ -124,6 +123,7 @@ from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.sort_and_search_index import TaskIndex
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.tasks.tagged_sources import TaggedSources
+from ariacluster_node.wiring.hooks import Hooks, Service, calling_all
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe
 from ariacluster_node.worker.completion import Completion

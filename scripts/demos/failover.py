@@ -26,8 +26,8 @@ from ariacluster.protocol.cluster_resources import ClusterResource
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster.timing import loop_time
-from ariacluster_node.demo.local_cluster import NodeProcess
 from ariacluster_node.peers.status_report import MIN_GAP_S
+from local_cluster import NodeProcess
 
 ELECTION_TIMEOUT_S = 60.0
 """Seconds to wait for a leader. That includes the start of the nodes, which is slow on a busy machine."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from ariacluster_node.demo.local_cluster import LOOPBACK
+from local_cluster import LOOPBACK
 
 NAMES = ("backup.tar", "dataset.zip", "film.mkv", "linux.iso", "model.gguf", "photos.zip")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.temporary_node import run_until_signal
-from ariacluster_node.demo.local_cluster import NO_MULTICAST, NodeProcess, has_multicast, running_nodes
+from local_cluster import NO_MULTICAST, NodeProcess, has_multicast, running_nodes
 
 MAX_NODES = 100
 

@@ -12,6 +12,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+import sample_files
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.temporary_node import Failed, run_until_signal
@@ -20,9 +21,8 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.file_names import STAGING
 from ariacluster.host import terminal
 from ariacluster.node_settings import ENVIRONMENT
-from ariacluster_node.demo import sample_files
-from ariacluster_node.demo.failover import Failover
-from ariacluster_node.demo.local_cluster import LOOPBACK, NO_MULTICAST, has_multicast, running_nodes
+from failover import Failover
+from local_cluster import LOOPBACK, NO_MULTICAST, has_multicast, running_nodes
 
 NODE_OPTIONS = (
     *("--rpc-port", "0"),  # The user's aria2 clients must not reach these nodes.

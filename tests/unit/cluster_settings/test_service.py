@@ -6,7 +6,7 @@ import pytest
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import MAX_ORIGINS, MIN_FREE, ClusterSettings, Strategy
 from ariacluster.protocol.requests import SettingsPatch
-from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.cluster_settings.service import SettingsService
 from tests.support.fakes.site import FakeSite
 
 
