@@ -5,9 +5,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import groupby
 
+from ariacluster.domain.documents.torrent import TorrentFile
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import Task, TaskState, name_of
-from ariacluster.domain.torrent import TorrentFile
 from ariacluster.domain.url_parser import fields, split
 
 SELECT_FILE = "select-file"

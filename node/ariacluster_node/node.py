@@ -44,6 +44,7 @@ from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.small_files import HttpSmallFiles
 from ariacluster_node.gateway.uplinks import Relays, UplinkBalancer
+from ariacluster_node.logins.known_keys import KnownKeys
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
@@ -51,7 +52,6 @@ from ariacluster_node.peers.node_info import Membership
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.thread import RaftConfig
 from ariacluster_node.sources.lister import SourceLister
-from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.shared_ledger import SharedLedger
 from ariacluster_node.storage.staging import LocalDownloadStorage

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ariacluster.domain.metalink import V4
+from ariacluster.domain.documents.metalink import V4
 from ariacluster.host import paths
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.document_file import DocumentFile, file_of

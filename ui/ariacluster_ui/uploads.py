@@ -7,10 +7,10 @@ import time
 from collections import Counter
 from typing import NamedTuple
 
+from ariacluster.domain.documents.metalink import read_metalink
+from ariacluster.domain.documents.torrent import read_torrent
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
-from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task_spec import MAX_DOCUMENT
-from ariacluster.domain.torrent import read_torrent
 from ariacluster.protocol.address_quotas import ConcurrencyLimit, oldest_of_greediest
 from ariacluster_ui import visitor_limits
 from ariacluster_ui.i18n import t

@@ -28,8 +28,8 @@ from ariacluster_node.lock.newcomers import Newcomers
 from ariacluster_node.lock.removed_access import RemovedAccess
 from ariacluster_node.lock.sessions import Sessions
 from ariacluster_node.lock.wake_check import WakeCheck
+from ariacluster_node.logins.known_keys import KnownKeys
 from ariacluster_node.peers.address_check import PeerAddresses
-from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.locality import Locality
 from ariacluster_node.system.traffic_meter import TrafficMeter

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import is_private_magnet
-from ariacluster.domain import metalink
+from ariacluster.domain.documents import metalink
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import TorrentUse

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from ariacluster.credential_detection import has_passkey
-from ariacluster.domain import metalink, torrent
 from ariacluster.domain.causes import shows_torrent
+from ariacluster.domain.documents import metalink, torrent
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import staging_name, to_file_name
 from ariacluster.domain.task import name_of_url

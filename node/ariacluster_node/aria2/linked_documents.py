@@ -17,12 +17,12 @@ import msgspec
 import structlog
 
 from ariacluster.credential_detection import has_passkey, is_trusted, with_login, without_login, without_path_keys
+from ariacluster.domain.documents.torrent import read_torrent, with_sources
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.domain.task import FileEntry
 from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS
 from ariacluster.domain.task_validation import METALINKS
-from ariacluster.domain.torrent import read_torrent, with_sources
 from ariacluster.domain.url_parser import fields, info_hash_of, split
 from ariacluster.messages import message
 from ariacluster_node.aria2.control_backups import remove_backups

@@ -12,8 +12,8 @@ from contextlib import ExitStack, closing
 from itertools import accumulate, islice, pairwise
 from pathlib import Path
 
+from ariacluster.domain.documents.torrent import SHA1_BYTES, Torrent
 from ariacluster.domain.errors import Conflict
-from ariacluster.domain.torrent import SHA1_BYTES, Torrent
 from ariacluster.host.files import fstat, read_at
 from ariacluster_node.storage.checked_files import read_in_thread
 from ariacluster_node.storage.safe_paths import fingerprint_of, open_regular

@@ -30,7 +30,8 @@ from ariacluster.host.sockets import socket_address
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import ip_of, is_local, is_own_name, is_this_machine
 from ariacluster.timing import loop_time
-from ariacluster_node.gateway.cookies import GroupCookies
+from ariacluster_node.gateway.auth.cookies import GroupCookies
+from ariacluster_node.gateway.auth.http_schemes import DigestServers
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
@@ -42,9 +43,8 @@ from ariacluster_node.gateway.errors import (
 from ariacluster_node.gateway.lenient_http import MAX_HEAD_BYTES, LenientRequest, LenientResponse
 from ariacluster_node.gateway.proxies import Proxy, ProxySettings
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
-from ariacluster_node.logins.http_schemes import DigestServers
+from ariacluster_node.logins.known_keys import KnownKeys
 from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.state.retry import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 
 log = structlog.get_logger()

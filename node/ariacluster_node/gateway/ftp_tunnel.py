@@ -19,9 +19,9 @@ from ariacluster_node.gateway.errors import LIBRARY_ERRORS, GatewayError, transl
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
 from ariacluster_node.gateway.origin_session import OriginSession, name_of_server
 from ariacluster_node.gateway.versions import Version
+from ariacluster_node.logins.known_keys import key_name_of
 from ariacluster_node.ssh import handshake
 from ariacluster_node.ssh.handshake import Streams
-from ariacluster_node.ssh.known_keys import key_name_of
 from ariacluster_node.state import retry
 from ariacluster_node.state.origin_servers import origin_of
 from ariacluster_node.system.concurrency import race

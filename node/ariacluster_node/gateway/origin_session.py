@@ -24,10 +24,11 @@ from ariacluster.messages import message
 from ariacluster.protocol.host_check import LOCALHOST_NAMES
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
+from ariacluster_node.gateway.auth.cookies import Cookies
+from ariacluster_node.gateway.auth.http_schemes import HttpSchemes, challenge_of
 from ariacluster_node.gateway.connections import Egress, OriginNetwork
 from ariacluster_node.gateway.content.announcements import Announced, announced_by_redirect
 from ariacluster_node.gateway.content.response import HEAD_TIMEOUT_S, Response
-from ariacluster_node.gateway.cookies import Cookies
 from ariacluster_node.gateway.error_pages import (
     HTML,
     PAGE_BYTES,
@@ -48,7 +49,6 @@ from ariacluster_node.gateway.errors import (
 )
 from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import media_type_of, retry_after_of
-from ariacluster_node.logins.http_schemes import HttpSchemes, challenge_of
 from ariacluster_node.logins.remembered import TRIAL_VALID_S, Login, has_cookie
 from ariacluster_node.state import retry
 from ariacluster_node.system import exact_urls

@@ -11,12 +11,12 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import NamedTuple
 
+from ariacluster.domain.documents.torrent import Torrent, read_torrent
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.file_names import portable_paths
 from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import FileEntry, Task, TaskState
-from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.files.task_files import TaskFiles

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from ariacluster.credential_detection import has_passkey, redact_url
 from ariacluster.domain import file_selection
+from ariacluster.domain.documents.metalink import MetalinkFile, read_metalink, with_base_uri
+from ariacluster.domain.documents.torrent import read_torrent
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
-from ariacluster.domain.metalink import MetalinkFile, read_metalink, with_base_uri
 from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, digest_of
-from ariacluster.domain.torrent import read_torrent
 from ariacluster.domain.url_parser import split
 from ariacluster_node.aria2.document_file import decompress
 

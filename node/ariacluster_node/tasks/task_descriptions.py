@@ -30,12 +30,12 @@ from ariacluster.protocol.task_resources import (
     TransferResource,
 )
 from ariacluster.time_zones import to_datetime
+from ariacluster_node.aria2.stalled_downloads import stall_reason
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.location_resources import LocationResources
 from ariacluster_node.peers.status_report import RECONNECT_S, Progress
 from ariacluster_node.scheduler import decisions, placement, takeover
 from ariacluster_node.scheduler.attention import Judge, concern_of, why_outdated
-from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import proxy_warning, really_seeds, task_resource
 from ariacluster_node.state.file_locations import (
     Folders,

@@ -86,6 +86,7 @@ from ariacluster_node.lock.removed_access import RemovedAccess
 from ariacluster_node.lock.sessions import Sessions
 from ariacluster_node.lock.upgrade import close_open_cluster
 from ariacluster_node.lock.wake_check import WakeCheck
+from ariacluster_node.logins.known_keys import KnownKeys
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.peers.address_check import PeerAddresses
 from ariacluster_node.peers.mutual_tls import PeerTls
@@ -94,7 +95,6 @@ from ariacluster_node.scheduler.attention import login_problems, setting_problem
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.sources.interface import Lister
-from ariacluster_node.ssh.known_keys import KnownKeys
 from ariacluster_node.standalone.mode_switch import Standalone
 from ariacluster_node.state.api_resources import really_seeds
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -129,7 +129,7 @@ from ariacluster_node.worker.background_checks import BackgroundChecks, Decrypti
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.download_space import DownloadSpace
-from ariacluster_node.worker.group_downloads import GroupDownloads
+from ariacluster_node.worker.groups.group_downloads import GroupDownloads
 from ariacluster_node.worker.handoff import HandoffSource
 from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.incidents import Incidents

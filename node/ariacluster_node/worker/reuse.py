@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain import aria2_options
 from ariacluster.domain.checksums import identifies_content
+from ariacluster.domain.documents.torrent import read_torrent
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.file_selection import selected_numbers
@@ -21,7 +22,6 @@ from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Task, may_run
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_one_file
-from ariacluster.domain.torrent import read_torrent
 from ariacluster.messages import message
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.piece_check import check_pieces, fingerprint_if_sized, pieces_of

@@ -21,9 +21,9 @@ from ariacluster.messages import message, to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.aria2.stalled_downloads import StallTracker
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
-from ariacluster_node.scheduler.stalled_downloads import StallTracker
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
 from ariacluster_node.state.credential_encryption import CredentialStore

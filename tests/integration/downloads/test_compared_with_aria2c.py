@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from ariacluster.domain.metalink import V4
+from ariacluster.domain.documents.metalink import V4
 from ariacluster_node.aria2.binary import locate
 from tests.support import nodes, processes
 from tests.support.servers.origin import serving

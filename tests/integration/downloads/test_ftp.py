@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from ariacluster.domain.metalink import V4
+from ariacluster.domain.documents.metalink import V4
 from tests.support import nodes
 from tests.support.nodes import Cluster
 from tests.support.servers import ftp

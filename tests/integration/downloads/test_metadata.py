@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 import pytest_asyncio
 
-from ariacluster.domain.torrent import read_torrent
+from ariacluster.domain.documents.torrent import read_torrent
 from tests.integration.downloads.test_linked_documents import FILE, SIZE, metalink
 from tests.integration.files import steps
 from tests.support import nodes

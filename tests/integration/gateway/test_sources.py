@@ -10,7 +10,7 @@ from functools import partial
 import aiohttp
 import pytest
 
-from ariacluster.domain.metalink import V4
+from ariacluster.domain.documents.metalink import V4
 from tests.integration.gateway.downloading import (
     LARGE,
     MARKS,

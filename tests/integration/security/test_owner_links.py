@@ -13,8 +13,8 @@ from aiohttp import web
 
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
+from ariacluster.domain.documents.metalink import V4
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.metalink import V4
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.host import runtime_files
 from ariacluster.protocol import routes

@@ -14,8 +14,8 @@ from typing import Any
 import psutil
 import pytest
 
+from ariacluster.domain.documents.metalink import MAX_FILES, V4
 from ariacluster.domain.file_names import MAX_PATH_DEPTH
-from ariacluster.domain.metalink import MAX_FILES, V4
 from ariacluster_node.aria2.process import MAX_MEMORY_BYTES
 from ariacluster_node.storage.safe_paths import remove
 from ariacluster_node.worker.completion import SMALL_FILE_BYTES

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 from ariacluster.domain import task_validation
+from ariacluster.domain.documents.metalink import V3, V4, read_metalink
+from ariacluster.domain.documents.torrent import read_torrent
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
-from ariacluster.domain.metalink import V3, V4, read_metalink
-from ariacluster.domain.torrent import read_torrent
 from ariacluster.protocol import input_file
 from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.mdns.records import entry_name, from_txt, to_txt

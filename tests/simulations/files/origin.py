@@ -14,7 +14,7 @@ from ariacluster.domain.task import Task
 from ariacluster_node.gateway.errors import GatewayError, status_error
 from ariacluster_node.storage.interface import RowsRequest
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.worker import group_origin
+from ariacluster_node.worker.groups import group_origin
 from tests.support.fakes.lister import FakeLister, FakeListing
 
 MODEL, INDEX = "model", "index"

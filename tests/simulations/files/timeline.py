@@ -13,7 +13,7 @@ import structlog
 
 from ariacluster_node.events.subscriptions import Subscription
 from ariacluster_node.storage.finished_downloads import SYNC_POOL
-from ariacluster_node.worker import group_origin
+from ariacluster_node.worker.groups import group_origin
 from ariacluster_node.worker.status_reporting import LeaderStream
 from tests.support.fakes.peer_client import FakeReportStream
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.torrent import read_torrent
+from ariacluster.domain.documents.torrent import read_torrent
 from tests.support import ports, processes
 from tests.support.bencoding import Bencodable as Bencodable
 from tests.support.bencoding import bencode as bencode

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 import msgspec
 import pytest
 
+from ariacluster.domain.documents.metalink import V4, read_metalink
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
-from ariacluster.domain.metalink import V4, read_metalink
 from ariacluster.domain.task import Result
 from ariacluster.protocol.requests import BulkRequest, ImportRequest, TaskCreate, TaskFilter, TaskPatch
 from ariacluster_node.extras.aria2_rpc import bounded_response, tell_status, xml_rpc

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.causes import shows_torrent
+from ariacluster.domain.documents.metalink import V3, V4, read_metalink
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.metalink import V3, V4, read_metalink
 from ariacluster.domain.settings import ClusterSettings, TorrentUse
 from ariacluster_node.aria2.bittorrent_gate import BitTorrentGate, TorrentPermission
 from ariacluster_node.aria2.document_file import file_of

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ariacluster.domain.documents.metalink import V4
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import MAX_NAME_BYTES, portable_name, split_path, staging_name
-from ariacluster.domain.metalink import V4
 from ariacluster.host import paths as host_paths
 from ariacluster_node.aria2 import file_lists
 from ariacluster_node.aria2.document_file import DocumentFile, file_of

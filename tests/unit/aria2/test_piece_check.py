@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.documents.torrent import Torrent, read_torrent
 from ariacluster.domain.errors import Conflict, NotFound
-from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster.messages import split
 from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.aria2.piece_check import check_pieces, fingerprint_if_sized, pieces_of

@@ -6,7 +6,7 @@ from urllib.parse import quote
 import pytest
 
 from ariacluster.credential_detection import redact_url
-from ariacluster.domain.torrent import read_torrent
+from ariacluster.domain.documents.torrent import read_torrent
 from ariacluster.messages import to_text
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.interface import FetchedDocument

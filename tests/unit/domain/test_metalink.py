@@ -4,8 +4,8 @@ import tracemalloc
 
 import pytest
 
+from ariacluster.domain.documents.metalink import MAX_ELEMENTS, V3, V4, MetalinkFile, read_metalink, rewrite
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.metalink import MAX_ELEMENTS, V3, V4, MetalinkFile, read_metalink, rewrite
 
 HASH = "ab" * 32
 

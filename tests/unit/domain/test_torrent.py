@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.documents.torrent import MAX_DEPTH, MAX_VALUES, Bencode, TorrentFile, read_torrent, with_links
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.torrent import MAX_DEPTH, MAX_VALUES, Bencode, TorrentFile, read_torrent, with_links
 from tests.support.servers.torrent import Bencodable, bencode, make_hybrid, make_torrent
 
 type Loose = "Bencodable | None"

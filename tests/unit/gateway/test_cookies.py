@@ -3,7 +3,7 @@
 import pytest
 from yarl import URL
 
-from ariacluster_node.gateway.cookies import MAX_COOKIES, Cookies
+from ariacluster_node.gateway.auth.cookies import MAX_COOKIES, Cookies
 
 NOW = 1_800_000_000
 

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address
 
-from ariacluster.domain.torrent import Bencode
+from ariacluster.domain.documents.torrent import Bencode
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.peer_tracker import PeerTracker
 from ariacluster_node.gateway.remote_file import ByteRange

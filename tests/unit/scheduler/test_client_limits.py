@@ -9,8 +9,8 @@ from ariacluster.domain.task_spec import Priority, TaskSpec
 from ariacluster.messages import message
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.aria2.stalled_downloads import StallTracker
 from ariacluster_node.extras.aria2_rpc.errors import error_fields
-from ariacluster_node.scheduler.stalled_downloads import StallTracker
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Fail, Move, Proposal, Release, SetCheckpoint, Start, Submit, UpdateSettings

@@ -17,7 +17,7 @@ from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.system.clock import SystemClock
-from ariacluster_node.worker.group_origin import with_advice
+from ariacluster_node.worker.groups.group_origin import with_advice
 from tests.support.servers.scripted import Request, Response, Script, scripted
 
 SHA = "a" * 40

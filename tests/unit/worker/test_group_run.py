@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster_node.aria2.interface import Download, Job
-from ariacluster_node.worker import group_peers
-from ariacluster_node.worker.group_run import GroupRun
+from ariacluster_node.worker.groups import group_peers
+from ariacluster_node.worker.groups.group_run import GroupRun
 from tests.support.models.group_cluster import GROUP
 
 

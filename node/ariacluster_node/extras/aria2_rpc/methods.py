@@ -11,10 +11,10 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from ariacluster.credential_detection import redact_link
+from ariacluster.domain.documents.torrent import add_web_seeds
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
 from ariacluster.domain.pasted_links import with_scheme
 from ariacluster.domain.task import FINAL, TRANSITIONS, Seeding, Task, TaskState
-from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.lock import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.api.services import Services

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from ariacluster.credential_detection import redact_tracker
 from ariacluster.domain import task_validation
 from ariacluster.domain.causes import Cause, cause_of, details_of
+from ariacluster.domain.documents.torrent import Torrent
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
-from ariacluster.domain.torrent import Torrent
 from ariacluster.domain.url_parser import fields, split
 from ariacluster.protocol.task_resources import LiveResource, LiveServer
 from ariacluster.timing import loop_time

@@ -3,7 +3,7 @@
 from ariacluster_node.files import link_check
 from ariacluster_node.files.link_check import Choice, LinkCheck
 from ariacluster_node.storage.publisher import Publisher
-from ariacluster_node.worker.group_peers import GroupContent
+from ariacluster_node.worker.groups.group_peers import GroupContent
 from tests.simulations.files.mutations import Mutation
 
 REPLACED = "a checksum has replaced its link"

@@ -10,7 +10,7 @@ from ariacluster_node.storage.group_parts import PartPublisher
 from ariacluster_node.storage.interface import ManifestFile
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.superseded_files import SupersededFiles
-from ariacluster_node.worker.group_run import GroupRun
+from ariacluster_node.worker.groups.group_run import GroupRun
 from tests.simulations.files.mutations import Mutation
 
 MUTATIONS = {

@@ -52,7 +52,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.transfer import IncomingFiles
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.listings import file_spec
-from ariacluster_node.worker.group_origin import OriginContext
+from ariacluster_node.worker.groups.group_origin import OriginContext
 
 _FOUND = replace(NO_FILE, is_from_home=True)
 """The beginning of the row of a file that the group finds at home."""

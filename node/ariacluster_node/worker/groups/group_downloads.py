@@ -16,8 +16,8 @@ from ariacluster_node.groups.hub_access import HubAccess
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.storage.interface import Arriving, DownloadStorage
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.worker.group_origin import FILE_GID_PREFIX, OriginContext
-from ariacluster_node.worker.group_run import GroupRun
+from ariacluster_node.worker.groups.group_origin import FILE_GID_PREFIX, OriginContext
+from ariacluster_node.worker.groups.group_run import GroupRun
 
 
 class GroupDownloads(Downloader):

@@ -12,8 +12,8 @@ from ariacluster.domain.errors import Forbidden, ListingFailed
 from ariacluster.domain.task_spec import TaskSpec, spec_hash
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.error_documents import error_from, problem_of
+from ariacluster_node.logins import known_keys
 from ariacluster_node.peers.access import Lock
-from ariacluster_node.ssh import known_keys
 from ariacluster_node.standalone import mode_switch
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import proposals, snapshot

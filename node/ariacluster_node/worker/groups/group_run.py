@@ -32,8 +32,8 @@ from ariacluster_node.storage.interface import NO_FILE, ManifestFile, NewFile
 from ariacluster_node.system.check_meter import CheckMeter
 from ariacluster_node.system.concurrency import WakeEvent, run_all
 from ariacluster_node.tasks.listings import Listings
-from ariacluster_node.worker.group_origin import GroupOrigin, Held, OriginContext
-from ariacluster_node.worker.group_peers import GroupContent, GroupPeers, row_for
+from ariacluster_node.worker.groups.group_origin import GroupOrigin, Held, OriginContext
+from ariacluster_node.worker.groups.group_peers import GroupContent, GroupPeers, row_for
 
 log = structlog.get_logger()
 

@@ -1,7 +1,7 @@
 """Detection of stalled downloads."""
 
 from ariacluster_node.aria2.crash_isolation import AttemptRef
-from ariacluster_node.scheduler.stalled_downloads import MIN_PROGRESS_BYTES, StallTracker
+from ariacluster_node.aria2.stalled_downloads import MIN_PROGRESS_BYTES, StallTracker
 
 RUN = AttemptRef("a" * 16, 1)
 
