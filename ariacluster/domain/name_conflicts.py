@@ -5,9 +5,6 @@ from msgspec.structs import replace
 
 from ariacluster.domain.task import Task
 
-FILE_EXISTS = 13
-"""aria2's error code for a file name that is taken and must not change."""
-
 
 class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The rules for naming a task's files in one download folder."""

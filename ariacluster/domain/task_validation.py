@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain import file_selection
 from ariacluster.domain.aria2_options import OPTIONS
 from ariacluster.domain.checksums import DIGESTS, GIT_BLOB, normalize_checksum
+from ariacluster.domain.documents import file_selection
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import (
     MAX_NAME_BYTES,
@@ -27,9 +27,8 @@ from ariacluster.domain.file_names import (
 from ariacluster.domain.hub_links import is_bare_name, is_hub_link, to_content_link
 from ariacluster.domain.pasted_links import clean_link, expand_links, find_links
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY, PRIORITIES, Copies, Listed, Priority, TaskSpec, spec_size
-from ariacluster.domain.url_parser import fields, info_hash_of, lower, split
+from ariacluster.domain.url_parser import SCHEMES, fields, info_hash_of, lower, split
 
-SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
 MAX_URLS = 64
 MAX_URL_CHARS = 8_192
 MAX_RAW_CHARS = 128 * 1024

@@ -16,6 +16,8 @@ from typing import NamedTuple
 
 PORTS = {"http": 80, "https": 443, "ftp": 21, "sftp": 22}
 
+SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
+
 MAX_FIELDS = 500
 """The most fields of a query that are parsed. A magnet link has a few dozen."""
 
@@ -72,6 +74,10 @@ _TITLED_TORRENT = re.compile(r"/(?:rss/download|download\.php)/[0-9]+/[^/]+/", r
 _WORD = re.compile(r"[A-Za-z0-9_-]+")
 
 
+_PLAIN = re.compile(r"(https?|s?ftp)://([a-z0-9.-]+)(?=[/?#]|\Z)")
+"""Matches the scheme and host of a link that has no port, login or upper case. This is the fast path for most links."""
+
+
 class Url(NamedTuple):
     """The parts of a URL."""
 
@@ -111,6 +117,14 @@ def server_of(link: str) -> str:
     if not url.host or url.scheme not in PORTS:
         return ""
     return f"{url.scheme}://{url.host}" if url.port == PORTS[url.scheme] else f"{url.scheme}://{url.host}:{url.port}"
+
+
+def origin_of(url: str) -> str:
+    """Return `host:port` of a link; empty if it has none."""
+    if plain := _PLAIN.match(url):
+        return f"{plain[2]}:{PORTS[plain[1]]}"
+    parts = split(url)
+    return f"{parts.host}:{parts.port}" if parts.host and parts.scheme in PORTS else ""
 
 
 def is_encrypted_scheme(link: str) -> bool:

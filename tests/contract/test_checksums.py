@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from ariacluster.domain.error_codes import WRONG_CHECKSUM
 from ariacluster.domain.task_spec import Listed
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.command_line import Aria2Flags
@@ -16,7 +17,6 @@ from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.state.retry import WRONG_CHECKSUM
 from tests.contract.test_downloader import A, seen
 from tests.support.aria2_programs import INSTALLED, NEXT, PACKAGED, program
 from tests.support.servers import ftp, sftp

@@ -17,6 +17,7 @@ import pytest
 from aiohttp import web
 
 from ariacluster.domain.documents.metalink import V4
+from ariacluster.domain.error_codes import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
@@ -24,7 +25,6 @@ from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.gateway import connections as network_module
 from ariacluster_node.gateway import server as server_module
 from ariacluster_node.gateway.connections import OriginNetwork
-from ariacluster_node.state.retry import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from tests.support import ports
 from tests.support.aria2_programs import NEXT, PACKAGED, program
 from tests.support.servers import ftp, serving

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ariacluster.domain.documents.file_selection import SELECT_FILE, selected_size
 from ariacluster.domain.documents.metalink import V4, read_metalink
 from ariacluster.domain.documents.torrent import Bencode, read_torrent
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_selection import SELECT_FILE, selected_size
 from tests.support.servers.torrent import Bencodable, bencode
 
 VALUES: st.SearchStrategy[Bencodable] = st.recursive(

@@ -4,6 +4,14 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from ariacluster.domain.error_codes import (
+    BAD_RESPONSE,
+    CANNOT_RESUME,
+    MEANINGS,
+    NO_CONNECTION,
+    UNKNOWN_HOST,
+    meaning_of,
+)
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, TaskState
 from ariacluster.domain.task_spec import TaskSpec
@@ -12,15 +20,7 @@ from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Fail, Proposal, Register, Submit
-from ariacluster_node.state.retry import (
-    BAD_RESPONSE,
-    CANNOT_RESUME,
-    MAX_UNREACHABLE_MS,
-    MEANINGS,
-    NO_CONNECTION,
-    UNKNOWN_HOST,
-    meaning_of,
-)
+from ariacluster_node.state.retry import MAX_UNREACHABLE_MS
 from ariacluster_node.state.state_machine import apply
 
 HOUR_MS = 3_600_000

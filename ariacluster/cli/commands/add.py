@@ -48,8 +48,8 @@ from ariacluster.cli.views.task_view import locations
 from ariacluster.client.address import locate
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.checksums import normalize_checksum
+from ariacluster.domain.documents.file_selection import PAUSE_METADATA
 from ariacluster.domain.errors import AriaClusterError, Duplicate
-from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY, HERE
 from ariacluster.messages import to_text
 from ariacluster.protocol.error_documents import error_from

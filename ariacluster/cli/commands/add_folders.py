@@ -26,8 +26,8 @@ from ariacluster.client.address import URL_VARIABLE
 from ariacluster.client.client import NodeClient
 from ariacluster.domain import folder_links
 from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.documents.file_selection import PAUSE_METADATA
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotAFolder, NotEnoughSpace
-from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.hub_links import is_hub_link
 from ariacluster.messages import to_text
 from ariacluster.protocol.groups import GroupCreate, GroupPreview, SingleFile

@@ -15,7 +15,7 @@ from ariacluster.domain.checksums import DIGESTS
 from ariacluster.domain.documents.torrent import MAX_PATH_CHARS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task_spec import MAX_DOCUMENT
-from ariacluster.domain.task_validation import SCHEMES
+from ariacluster.domain.url_parser import SCHEMES
 from ariacluster.messages import message
 from ariacluster.xml_chunks import parse_in_chunks
 

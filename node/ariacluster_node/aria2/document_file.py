@@ -6,11 +6,11 @@ from itertools import chain, islice
 
 import msgspec
 
+from ariacluster.domain.documents.file_selection import padding_of, selected_numbers
 from ariacluster.domain.documents.metalink import read_metalink, with_base_uri
 from ariacluster.domain.documents.torrent import Torrent, read_torrent
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.file_names import logical_paths, parse_index_out, portable_paths, staging_name
-from ariacluster.domain.file_selection import padding_of, selected_numbers
 from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS
 from ariacluster.messages import message
 from ariacluster_node.storage.interface import StagedFile

@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.aria2_options import ARIA2, OPTIONS, size
+from ariacluster.domain.documents.file_selection import SELECT_FILE, exclude_padding
 from ariacluster.domain.file_names import DEFAULT_NAME, staging_name, to_file_name
-from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import fields, split
 from ariacluster_node.aria2.interface import Job

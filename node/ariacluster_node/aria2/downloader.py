@@ -13,6 +13,16 @@ from typing import Any
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain.error_codes import (
+    BAD_TORRENT,
+    FILE_CHANGED,
+    FILE_SYSTEM_LIMIT,
+    IO_ERROR,
+    SSH_REFUSED,
+    UNKNOWN_ERROR,
+    WRONG_CHECKSUM,
+    is_refused_ssh_login,
+)
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable, explain
 from ariacluster_node.aria2 import gateway_jobs, removal
 from ariacluster_node.aria2.binary import Program, locate
@@ -40,15 +50,7 @@ from ariacluster_node.aria2.rpc import DOWN, Call, Refused, Rpc
 from ariacluster_node.aria2.running_checksum import JobChecksums
 from ariacluster_node.aria2.running_digests import RunningDigests
 from ariacluster_node.aria2.seeding_layout import lay_out
-from ariacluster_node.aria2.status import (
-    Entry,
-    FirstSpeeds,
-    detail_of,
-    families,
-    fold,
-    list_entries,
-    member_files,
-)
+from ariacluster_node.aria2.status import Entry, FirstSpeeds, detail_of, families, fold, list_entries, member_files
 from ariacluster_node.aria2.tracker_answers import TrackerAnswers
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
@@ -59,16 +61,6 @@ from ariacluster_node.gateway.ftp_tunnel import explain_refused_login
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.uplinks import DownloadUplinks, UplinkBalancer
-from ariacluster_node.state.retry import (
-    BAD_TORRENT,
-    FILE_CHANGED,
-    FILE_SYSTEM_LIMIT,
-    IO_ERROR,
-    SSH_REFUSED,
-    UNKNOWN_ERROR,
-    WRONG_CHECKSUM,
-    is_refused_ssh_login,
-)
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.safe_paths import accepts_file
 from ariacluster_node.system.clock import Clock, SystemClock

@@ -13,8 +13,8 @@ from urllib.parse import quote
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import without_path_keys
+from ariacluster.domain.documents.file_selection import selected_numbers
 from ariacluster.domain.file_names import logical_paths, portable_name, staging_name
-from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.host.paths import is_valid_name, valid_path
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job

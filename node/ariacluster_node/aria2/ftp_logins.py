@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
+from ariacluster.domain.error_codes import LOGIN_FAILED, MEANINGS, meaning_of
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.aria2_responses import GatewayDownload
-from ariacluster_node.state.retry import LOGIN_FAILED, MEANINGS, meaning_of
 
 
 def judge_ftp_login(gateway: GatewayDownload, download: Download) -> Download:

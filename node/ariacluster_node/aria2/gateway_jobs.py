@@ -16,6 +16,7 @@ from urllib.parse import quote
 from ariacluster.credential_detection import has_passkey
 from ariacluster.domain.causes import shows_torrent
 from ariacluster.domain.documents import metalink, torrent
+from ariacluster.domain.error_codes import BAD_TORRENT, FILE_SYSTEM_LIMIT
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import staging_name, to_file_name
 from ariacluster.domain.task import name_of_url
@@ -31,7 +32,6 @@ from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.peer_tracker import PeerTracker
 from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange
-from ariacluster_node.state.retry import BAD_TORRENT, FILE_SYSTEM_LIMIT
 
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
 """A task with one of these options opens all its connections at once."""

@@ -17,9 +17,10 @@ import msgspec
 import structlog
 
 from ariacluster.credential_detection import has_passkey, is_trusted, with_login, without_login, without_path_keys
+from ariacluster.domain.documents.file_selection import SELECT_FILE
 from ariacluster.domain.documents.torrent import read_torrent, with_sources
+from ariacluster.domain.error_codes import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR, WRONG_CHECKSUM
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
-from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.domain.task import FileEntry
 from ariacluster.domain.task_spec import MAX_DOCUMENT, MAX_NAME_CHARS
 from ariacluster.domain.task_validation import METALINKS
@@ -32,7 +33,6 @@ from ariacluster_node.aria2.file_lists import complete_files
 from ariacluster_node.aria2.interface import FetchedDocument
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.remote_file import METALINK_NAME
-from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR, WRONG_CHECKSUM
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS
 from ariacluster_node.storage.safe_paths import list_tree

@@ -15,10 +15,10 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ariacluster.domain.checksums import start_hash
+from ariacluster.domain.error_codes import IO_ERROR, WRONG_CHECKSUM
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.linked_documents import Fault
-from ariacluster_node.state.retry import IO_ERROR, WRONG_CHECKSUM
 from ariacluster_node.storage.partial_downloads import SUFFIX
 
 STEP_BYTES = 16 << 20

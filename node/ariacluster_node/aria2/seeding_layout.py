@@ -10,9 +10,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from ariacluster.domain.documents.file_selection import selected_numbers
 from ariacluster.domain.documents.torrent import Torrent, read_torrent
 from ariacluster.domain.errors import Conflict
-from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.host.files import allow_holes, truncate
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job

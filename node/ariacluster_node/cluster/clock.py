@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from ariacluster.messages import message
 from ariacluster.units import format_wait
-from ariacluster_node.state.handlers.cluster_handlers import MAX_SKEW_MS
+from ariacluster_node.state.queries.deadlines import MAX_SKEW_MS
 from ariacluster_node.system.clock import MachineClock
 
 CONFIRMATION_S = 3.0

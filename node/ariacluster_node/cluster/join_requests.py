@@ -2,15 +2,7 @@
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import (
-    AriaClusterError,
-    Conflict,
-    Forbidden,
-    NoLeader,
-    NotReady,
-    UnknownOutcome,
-    by_code,
-)
+from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, NoLeader, NotReady, UnknownOutcome, by_code
 from ariacluster.domain.member import Member
 from ariacluster.protocol.codes import join_key
 from ariacluster_node.cluster.cluster_choice import cluster_to_join
@@ -22,7 +14,7 @@ from ariacluster_node.peers.access import Lock
 from ariacluster_node.peers.mutual_tls import is_signed_by
 from ariacluster_node.peers.node_info import JoinRequest, JoinResponse, Membership
 from ariacluster_node.state.commands import OLDEST_COMMAND_VERSION, Admit, Unregister
-from ariacluster_node.state.handlers.member_handlers import check_admission
+from ariacluster_node.state.queries.admission import check_admission
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.locality import SocketAddress

@@ -46,9 +46,9 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.delivery_rules import Redirection, can_redirect
 from ariacluster_node.state.file_locations import folders_with_files, occupied_folders, size_of
-from ariacluster_node.state.handlers.member_handlers import successor_of
 from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.keepers import set_folder
+from ariacluster_node.state.queries.admission import successor_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock

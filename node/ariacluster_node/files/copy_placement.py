@@ -21,12 +21,12 @@ from ariacluster_node.state.file_locations import (
     is_awaited_in,
     is_delivered,
     is_followed_by_keepers,
+    needs_download,
     readers_of,
     size_of,
     stored_keepers,
     target_folders,
 )
-from ariacluster_node.state.handlers.file_handlers import needs_download
 
 _ALL_PATHS = DeliveryPaths()
 """The paths of a cluster in which none is missing."""

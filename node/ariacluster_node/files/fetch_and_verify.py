@@ -28,6 +28,7 @@ from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.files.proven_deletion import ProvenDeletion, current_task, unchanged_report
 from ariacluster_node.peers.status_report import Progress
 from ariacluster_node.state.commands import ReportCopy, Sync, SyncKind
+from ariacluster_node.state.commands.file_commands import MAX_LOST_FILES
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
     MIN_FOLLOWED_BYTES,
@@ -38,7 +39,7 @@ from ariacluster_node.state.file_locations import (
     senders_of,
     size_of,
 )
-from ariacluster_node.state.handlers.file_handlers import MAX_LOST_FILES, files_hash
+from ariacluster_node.state.queries.same_files import files_hash
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.check_results import Depth, Findings, kept_files

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message
@@ -16,7 +17,6 @@ from ariacluster.timing import loop_time
 from ariacluster_node.files.content_lookup import ContentLookup, Holder
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_probe import ANSWER_TIMEOUT_S, OriginProbe, Probe, probed_link
-from ariacluster_node.state import retry
 from ariacluster_node.state.origin_servers import origins_of
 
 MAX_SILENCES = 3
@@ -76,7 +76,7 @@ class LinkCheck:
             # Another mirror may have the right file, and the holder's file may only claim to have the checksum.
             if len(spec.urls) == 1 and await self._lookup.is_proved(holder):
                 reason = message("failure.other_file", source=holder.path, node=holder.member.name)
-                raise GatewayError(retry.WRONG_CHECKSUM, reason)
+                raise GatewayError(error_codes.WRONG_CHECKSUM, reason)
         fitting = [holder for holder in holders if holder not in contradicted]
         return Choice(name, fitting, is_confirmed=answer.checksum == spec.checksum)
 

@@ -28,14 +28,15 @@ from ariacluster_node.state.file_locations import (
     copies_with_files,
     folders_of,
     folders_with_files,
+    has_failed,
     is_seeded_from,
     may_drop,
+    needs_download,
     senders_of,
     size_of,
     stored_bytes,
     target_folders,
 )
-from ariacluster_node.state.handlers.file_handlers import has_failed, needs_download
 
 
 class LocationResources:

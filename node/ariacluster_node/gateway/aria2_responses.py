@@ -13,9 +13,11 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.auth.interface import Login
 from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.response import Response
@@ -26,8 +28,6 @@ from ariacluster_node.gateway.remote_file import ByteRange, FetchVersion, Mirror
 from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.uplinks import PIECE_BYTES, Body, DownloadUplinks, Part, UplinkBalancer
 from ariacluster_node.gateway.version_record import VersionRecord
-from ariacluster_node.logins.remembered import Login
-from ariacluster_node.state import retry
 from ariacluster_node.storage.interface import Reserve
 from ariacluster_node.system.concurrency import Throttle
 
@@ -250,7 +250,7 @@ class GatewayDownload:
     async def answer(self, number: int, suffix: str, wanted: ByteRange) -> Reply:
         """Answer aria2's request for an address; see `PATH`. Raises `GatewayError`."""
         if number >= len(self._links):
-            raise GatewayError(retry.NOT_FOUND, "failure.not_found")
+            raise GatewayError(error_codes.NOT_FOUND, "failure.not_found")
         try:
             return await self._links[number].handler(self._link_at(number, suffix), wanted)
         except GatewayError as error:
@@ -302,7 +302,7 @@ class GatewayDownload:
             try:
                 await self._reserve(self._reserved_total, is_announced, length)
             except Unavailable as error:
-                self._no_room = GatewayError(retry.DISK_FULL, error.message)
+                self._no_room = GatewayError(error_codes.DISK_FULL, error.message)
                 self._on_change()
         if self._no_room:
             raise self._no_room.with_traceback(None)
@@ -383,7 +383,7 @@ class GatewayDownload:
                 async for block in reply.blocks:
                     body += block
                     if len(body) > MAX_ANNOUNCE_BYTES:
-                        raise GatewayError(retry.BAD_RESPONSE, "failure.response")
+                        raise GatewayError(error_codes.BAD_RESPONSE, "failure.response")
         except GatewayError as error:
             self._on_announce(link, error)
             raise
@@ -403,7 +403,7 @@ class GatewayDownload:
             raise
         if response.extent.start != wanted.start:
             response.close()
-            raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+            raise GatewayError(error_codes.CANNOT_RESUME, "failure.no_resume")
         encoding = {"Content-Encoding": "gzip"} if response.headers.get("Content-Encoding") == "gzip" else {}
         return _reply(response.extent, _passed_headers(response) | encoding, response.blocks(), response.close)
 
@@ -458,7 +458,7 @@ def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
             # back.
             return -1
         # An error that discards the partial file ranks lower, because another mirror may come back and continue the file.
-        if error.kind in _MOST_HOPEFUL_FIRST and not retry.MEANINGS[error.code].restart:
+        if error.kind in _MOST_HOPEFUL_FIRST and not error_codes.MEANINGS[error.code].restart:
             return _MOST_HOPEFUL_FIRST.index(error.kind)
         if error.kind is FailureKind.LINK:
             return len(_MOST_HOPEFUL_FIRST) + 1

@@ -23,6 +23,7 @@ import structlog
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.tracing import Trace
 
+from ariacluster.domain.error_codes import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from ariacluster.domain.errors import ConfigError
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.host.machine import system_tls_context
@@ -32,6 +33,7 @@ from ariacluster.protocol.allowed_networks import ip_of, is_local, is_own_name, 
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.auth.cookies import GroupCookies
 from ariacluster_node.gateway.auth.http_schemes import DigestServers
+from ariacluster_node.gateway.auth.interface import KeyCheck, Logins
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
@@ -43,9 +45,6 @@ from ariacluster_node.gateway.errors import (
 from ariacluster_node.gateway.lenient_http import MAX_HEAD_BYTES, LenientRequest, LenientResponse
 from ariacluster_node.gateway.proxies import Proxy, ProxySettings
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
-from ariacluster_node.logins.known_keys import KnownKeys
-from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.state.retry import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 
 log = structlog.get_logger()
 
@@ -152,8 +151,8 @@ class OriginNetwork:
         proxies: ProxySettings | None = None,
         ca_file: Path | None = None,
         check_certificate: bool = True,
-        known_keys: KnownKeys | None = None,
-        logins: RememberedLogins | None = None,
+        known_keys: KeyCheck | None = None,
+        logins: Logins | None = None,
     ) -> None:
         self.proxies = proxies or ProxySettings()
         self.usual_reach = Reach.ANY if allow_local else Reach.OTHER_MACHINES

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 
 from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary, type_of
 from ariacluster.domain.url_parser import Url, decoded, split
+from ariacluster.messages import message
 
 PAGE_BYTES = 1_000_000
 """The size from which a response counts as an error page only if it is labeled as HTML and looks like HTML."""
@@ -452,3 +453,8 @@ def _site_of(url: Url) -> tuple[str, int]:
     is_address = url.host[-1:].isdigit()
     domain = url.host if is_address else ".".join(url.host.split(".")[-2:])
     return domain, 0 if url.port in (80, 443) else url.port
+
+
+def page_reason(name: str, title: str, obstacle: Obstacle | None) -> str:
+    """Return the message that a server has sent the page with this title instead of the file `name`."""
+    return message(obstacle.value if obstacle else "failure.web_page", name=name, text=title)

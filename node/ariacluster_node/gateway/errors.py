@@ -5,13 +5,12 @@ from typing import NamedTuple
 
 import aiohttp
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.task import FailureKind
 from ariacluster.host import sockets
 from ariacluster.messages import message
-from ariacluster_node.gateway.error_pages import Obstacle
 from ariacluster_node.gateway.proxies import Proxy
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused
-from ariacluster_node.state import retry
 
 GIVE_UP = 599
 """A made-up HTTP status for aria2, after which aria2 doesn't request that address again."""
@@ -32,23 +31,23 @@ class _Meaning(NamedTuple):
     """The code of the message for users."""
 
 
-_GATEWAY_FAILED = _Meaning(retry.BAD_RESPONSE, _BUSY, "failure.gateway")
+_GATEWAY_FAILED = _Meaning(error_codes.BAD_RESPONSE, _BUSY, "failure.gateway")
 
 _BY_STATUS = {
-    401: _Meaning(retry.LOGIN_FAILED, FailureKind.LINK, "failure.login"),
-    403: _Meaning(retry.BAD_RESPONSE, FailureKind.LINK, "failure.refused_link"),
-    404: _Meaning(retry.NOT_FOUND, FailureKind.LINK, "failure.not_found"),
-    410: _Meaning(retry.BAD_RESPONSE, FailureKind.LINK, "failure.deleted"),
-    416: _Meaning(retry.CANNOT_RESUME, FailureKind.ORIGIN, "failure.no_resume"),
-    429: _Meaning(retry.BAD_RESPONSE, _BUSY, "failure.throttled"),
-    502: _Meaning(retry.OVERLOADED, _BUSY, "failure.gateway"),
-    503: _Meaning(retry.OVERLOADED, _BUSY, "failure.overloaded"),
-    504: _Meaning(retry.OVERLOADED, _BUSY, "failure.gateway"),
-    511: _Meaning(retry.INTERCEPTED, FailureKind.UNREACHABLE, "failure.portal"),
+    401: _Meaning(error_codes.LOGIN_FAILED, FailureKind.LINK, "failure.login"),
+    403: _Meaning(error_codes.BAD_RESPONSE, FailureKind.LINK, "failure.refused_link"),
+    404: _Meaning(error_codes.NOT_FOUND, FailureKind.LINK, "failure.not_found"),
+    410: _Meaning(error_codes.BAD_RESPONSE, FailureKind.LINK, "failure.deleted"),
+    416: _Meaning(error_codes.CANNOT_RESUME, FailureKind.ORIGIN, "failure.no_resume"),
+    429: _Meaning(error_codes.BAD_RESPONSE, _BUSY, "failure.throttled"),
+    502: _Meaning(error_codes.OVERLOADED, _BUSY, "failure.gateway"),
+    503: _Meaning(error_codes.OVERLOADED, _BUSY, "failure.overloaded"),
+    504: _Meaning(error_codes.OVERLOADED, _BUSY, "failure.gateway"),
+    511: _Meaning(error_codes.INTERCEPTED, FailureKind.UNREACHABLE, "failure.portal"),
 } | dict.fromkeys((521, 522, 523, 524), _GATEWAY_FAILED)
 """The failure for each HTTP status. The error codes are those that aria2 uses, because aria2's clients know them."""
 
-_OTHER_STATUS = _Meaning(retry.BAD_RESPONSE, FailureKind.ORIGIN, "failure.rejected")
+_OTHER_STATUS = _Meaning(error_codes.BAD_RESPONSE, FailureKind.ORIGIN, "failure.rejected")
 
 _BY_HUB_CODE = {
     "GatedRepo": "failure.hub_gated",
@@ -81,10 +80,10 @@ class GatewayError(Exception):
     ) -> None:
         super().__init__(message)
         self.code = code
-        """The error code, which is a key of `retry.MEANINGS`."""
+        """The error code, which is a key of `error_codes.MEANINGS`."""
         self.message = message
         """The message for users."""
-        self.kind = kind or retry.MEANINGS[code].kind
+        self.kind = kind or error_codes.MEANINGS[code].kind
         self.status = status
         """The HTTP status that aria2 gets: the server's own, `GIVE_UP` or `TRY_AGAIN`."""
         self.retry_after = retry_after
@@ -101,7 +100,7 @@ class Redirected(GatewayError):
     """A link has redirected to `url`, which aria2 must download itself, because it is an FTP, SFTP or magnet link."""
 
     def __init__(self, url: str) -> None:
-        super().__init__(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=url.partition(":")[0]))
+        super().__init__(error_codes.REDIRECT_LOOP, message("failure.bad_redirect", scheme=url.partition(":")[0]))
         self.url = url
         self.checksum = ""
         """The checksum that the redirects have announced for the file, if any."""
@@ -112,7 +111,7 @@ class SuspectPage(GatewayError):
 
     def __init__(self, link: str, status: int, host: str, path: str, title: str) -> None:
         reason = message("failure.foreign_page", host=host, text=title, error="failure.portal")
-        super().__init__(retry.INTERCEPTED, reason)
+        super().__init__(error_codes.INTERCEPTED, reason)
         self.link, self.page_status, self.host, self.path, self.title = link, status, host, path, title
 
 
@@ -123,7 +122,7 @@ class UnconfirmedMirror(GatewayError):
     """
 
     def __init__(self, host: str) -> None:
-        super().__init__(retry.CANNOT_RESUME, message("failure.unconfirmed_mirror", host=host))
+        super().__init__(error_codes.CANNOT_RESUME, message("failure.unconfirmed_mirror", host=host))
 
 
 def status_error(status: int, host: str, retry_after: int, hub_code: str = "") -> GatewayError:
@@ -135,11 +134,6 @@ def status_error(status: int, host: str, retry_after: int, hub_code: str = "") -
     return GatewayError(code, text, kind=kind, status=status if status >= 400 else GIVE_UP, retry_after=retry_after)
 
 
-def page_reason(name: str, title: str, obstacle: Obstacle | None) -> str:
-    """Return the message that a server has sent the page with this title instead of the file `name`."""
-    return message(obstacle.value if obstacle else "failure.web_page", name=name, text=title)
-
-
 def proxy_error(proxy: Proxy, code: int, reason: str) -> GatewayError:
     """Return an error that names the proxy and where it is set. `reason` is a message."""
     return GatewayError(code, message("failure.proxy", proxy=_name_of(proxy), reason=reason, source=proxy.source))
@@ -147,14 +141,14 @@ def proxy_error(proxy: Proxy, code: int, reason: str) -> GatewayError:
 
 def unreachable_error(error: BaseException, host: str, proxy: Proxy | None) -> GatewayError:
     """Return the error for a failed TCP connection: to the proxy, or else to the server."""
-    code = retry.NO_CONNECTION
+    code = error_codes.NO_CONNECTION
     return proxy_error(proxy, code, _detail(error)) if proxy else host_error(code, host, error)
 
 
 def tunnel_error(error: BaseException, host: str, proxy: Proxy) -> GatewayError:
     """Return the error for a proxy that has accepted the TCP connection, but has opened no tunnel."""
     if isinstance(error, TunnelRefused):
-        code = retry.NO_CONNECTION if error.reply in _SERVER_IS_DOWN else retry.UNKNOWN_ERROR
+        code = error_codes.NO_CONNECTION if error.reply in _SERVER_IS_DOWN else error_codes.UNKNOWN_ERROR
         reason = "proxy.no_server" if error.reply in _SERVER_IS_DOWN else "proxy.refused"
         return proxy_error(proxy, code, message(reason, host=host, reply=str(error.reply)))
     failure = translate(error, host, proxy)
@@ -171,17 +165,17 @@ def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> Ga
     the secrets of a link.
     """
     if isinstance(error, ssl.SSLCertVerificationError):
-        code, status = retry.UNTRUSTED_CERTIFICATE, GIVE_UP
+        code, status = error_codes.UNTRUSTED_CERTIFICATE, GIVE_UP
     elif isinstance(error, _CLOSED) or getattr(error, "reason", "") == _SERVER_FAULT:
-        code, status = retry.UNKNOWN_ERROR, TRY_AGAIN
+        code, status = error_codes.UNKNOWN_ERROR, TRY_AGAIN
     elif isinstance(error, ssl.SSLError):
-        code, status = retry.TLS_MISMATCH, GIVE_UP
+        code, status = error_codes.TLS_MISMATCH, GIVE_UP
     elif isinstance(error, aiohttp.ClientResponseError | ValueError):
-        code, status = retry.BAD_RESPONSE, GIVE_UP
+        code, status = error_codes.BAD_RESPONSE, GIVE_UP
     elif isinstance(error, TimeoutError):
-        code, status = retry.TIMEOUT, TRY_AGAIN
+        code, status = error_codes.TIMEOUT, TRY_AGAIN
     else:
-        code, status = retry.UNKNOWN_ERROR, TRY_AGAIN
+        code, status = error_codes.UNKNOWN_ERROR, TRY_AGAIN
     failure = host_error(code, host, error, status=status)
     if proxy:
         failure.message = message(
@@ -193,7 +187,7 @@ def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> Ga
 def host_error(code: int, host: str, cause: BaseException, *, status: int = GIVE_UP) -> GatewayError:
     """Return a `GatewayError` with the standard message of `code`, the server's name, and the system's reason for `cause`."""
     has_wrong_date = getattr(cause, "verify_code", 0) in _WRONG_DATE
-    reason = "failure.certificate_date" if has_wrong_date else retry.MEANINGS[code].message
+    reason = "failure.certificate_date" if has_wrong_date else error_codes.MEANINGS[code].message
     text = message("failure.at_host", error=reason, host=host, detail=_detail(cause))
     return GatewayError(code, text, status=status)
 

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 from email.utils import format_datetime
 from typing import NamedTuple
 
+from ariacluster.domain import error_codes
 from ariacluster.messages import message
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.state import retry
 
 MAX_REPLY_BYTES = 64 * 1024
 """The longest reply of an FTP server that is accepted, as in aria2."""
@@ -86,17 +86,17 @@ def error_of(
     meaning = words.decode(errors="replace")
     is_login = verb in (b"", b"USER", b"PASS")
     if is_login and (has_served or _BUSY.search(meaning)):
-        code, reason = retry.OVERLOADED, "failure.ftp_busy"
+        code, reason = error_codes.OVERLOADED, "failure.ftp_busy"
     elif reply.code in (522, 534) or (_TLS.search(meaning) and (is_login or _DEMAND.search(meaning))):
-        code, reason = retry.NEEDS_FTPS, "failure.ftps"
+        code, reason = error_codes.NEEDS_FTPS, "failure.ftps"
     elif reply.code == 421 or (is_login and reply.code // 100 == 4):
-        code, reason = retry.OVERLOADED, "failure.ftp_busy"
+        code, reason = error_codes.OVERLOADED, "failure.ftp_busy"
     elif verb and reply.code in (332, 530, 532):
-        code, reason = retry.LOGIN_FAILED, "failure.ftp_login"
+        code, reason = error_codes.LOGIN_FAILED, "failure.ftp_login"
     elif verb in (b"CWD", b"RETR") and reply.code == 550:
-        code, reason = retry.NOT_FOUND, "failure.ftp_file"
+        code, reason = error_codes.NOT_FOUND, "failure.ftp_file"
     else:
-        code, reason = retry.FTP_REFUSED, "failure.ftp_passive" if verb == b"PASV" else "failure.ftp"
+        code, reason = error_codes.FTP_REFUSED, "failure.ftp_passive" if verb == b"PASV" else "failure.ftp"
     text = " ".join((words if verb == b"PASS" else lines).decode(errors="replace").split())
     text = "".join(filter(str.isprintable, text[:MAX_TEXT_CHARS]))
     return GatewayError(code, message("failure.ftp_reply", host=host, reply=f"{reply.code} {text}", error=reason))

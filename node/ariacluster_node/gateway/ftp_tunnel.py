@@ -9,21 +9,20 @@ import importlib
 import socket
 from contextlib import ExitStack, suppress
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.url_parser import Url, decoded, split
+from ariacluster.domain.url_parser import Url, decoded, origin_of, split
 from ariacluster.host import sockets
 from ariacluster.messages import message
 from ariacluster_node.gateway.aria2_responses import FtpTransfer, GatewayDownload
+from ariacluster_node.gateway.auth.interface import key_name_of
 from ariacluster_node.gateway.connections import Route
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, GatewayError, translate
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
 from ariacluster_node.gateway.origin_session import OriginSession, name_of_server
 from ariacluster_node.gateway.versions import Version
-from ariacluster_node.logins.known_keys import key_name_of
 from ariacluster_node.ssh import handshake
 from ariacluster_node.ssh.handshake import Streams
-from ariacluster_node.state import retry
-from ariacluster_node.state.origin_servers import origin_of
 from ariacluster_node.system.concurrency import race
 
 CONNECTED = b"HTTP/1.1 200 Connection Established\r\n\r\n"
@@ -58,11 +57,11 @@ async def run_tunnel(
     # that the node hasn't checked, from a torrent that a Metalink lists.
     is_trusted = transfer or any(session.trusts(f"{scheme}://{server}") for scheme in ("ftp", "sftp"))
     if download.has_ftp_login and not is_trusted:
-        raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
+        raise GatewayError(error_codes.LOGIN_FAILED, message("failure.login_host", host=server))
     try:
         if (login := download.remembered_ftp_login) and not transfer:
             if origin_of(login.server) != f"{target.host}:{target.port}":
-                raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
+                raise GatewayError(error_codes.LOGIN_FAILED, message("failure.login_host", host=server))
             await session.take_turn(login)
         route = (
             transfer.route if transfer else await session.network.route(target, session.options, session.local_servers)
@@ -120,7 +119,7 @@ async def check_server_key(
     except LIBRARY_ERRORS as error:
         raise translate(error, host, route.proxy) from None
     if (expected := session.options.get("ssh-host-key-md")) and not handshake.has_digest(shown.key, expected):
-        raise GatewayError(retry.SSH_REFUSED, message("failure.server_key_option", host=host))
+        raise GatewayError(error_codes.SSH_REFUSED, message("failure.server_key_option", host=host))
     if (known_keys := session.network.known_keys) is None:
         return
 
@@ -146,9 +145,9 @@ async def check_server_key(
         )
     except AriaClusterError as error:
         reason = message("failure.server_key_unsaved", host=host, error=error.message)
-        raise GatewayError(retry.UNKNOWN_ERROR, reason) from None
+        raise GatewayError(error_codes.UNKNOWN_ERROR, reason) from None
     if objection:
-        raise GatewayError(retry.SSH_REFUSED, objection)
+        raise GatewayError(error_codes.SSH_REFUSED, objection)
 
 
 async def explain_refused_login(download: GatewayDownload) -> str:
@@ -263,7 +262,7 @@ class _ControlConnection:
     async def _answer(self, verb: bytes, argument: bytes, command: bytes) -> FtpReply:
         # aria2 decodes `%0D%0A` in a path, so a link could otherwise run any command with a login that its author doesn't know.
         if verb not in _READING_COMMANDS or b"\r" in argument or b"\0" in argument:
-            raise GatewayError(retry.BAD_OPTION, "listing.ftp_line_break")
+            raise GatewayError(error_codes.BAD_OPTION, "listing.ftp_line_break")
         if verb == b"PASV":
             return await self._enter_passive_mode()
         # The file's version is checked before REST, which aria2 always sends, because no command may come between REST

@@ -10,7 +10,7 @@ import structlog
 from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
-from ariacluster.domain.url_parser import is_torrent_link, split
+from ariacluster.domain.url_parser import is_torrent_link, origin_of, split
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.content.announcements import name_in
@@ -18,7 +18,6 @@ from ariacluster_node.gateway.content.response import Response
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.origin_session import TRY_GET, OriginSession, name_of_server
 from ariacluster_node.gateway.versions import version_of
-from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock
 
 log = structlog.get_logger()
@@ -96,7 +95,7 @@ class HttpOriginProbe(OriginProbe):
                 response = await (_request_byte if with_get else _request_headers)(session, link)
                 response.close()
         except (GatewayError, TimeoutError) as error:
-            log.debug("origin check failed", servers=origins_of(spec), reason=type(error).__name__)
+            log.debug("origin check failed", servers=[origin_of(url) for url in spec.urls], reason=type(error).__name__)
             is_missing = isinstance(error, GatewayError) and error.status in (404, 410)
             return Probe(is_missing=True) if is_missing else None
         version = version_of(response.headers, response.extent.size, "", self._clock.now())

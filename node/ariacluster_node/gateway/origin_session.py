@@ -12,6 +12,7 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from ariacluster.credential_detection import is_trusted, public_headers, public_link, secrets_in_link
+from ariacluster.domain import error_codes
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
 from ariacluster.domain.causes import causes_in, http_status_in
 from ariacluster.domain.errors import InvalidInput
@@ -26,6 +27,7 @@ from ariacluster.protocol.routes import OUTGOING
 from ariacluster.timing import loop_time
 from ariacluster_node.gateway.auth.cookies import Cookies
 from ariacluster_node.gateway.auth.http_schemes import HttpSchemes, challenge_of
+from ariacluster_node.gateway.auth.interface import TRIAL_VALID_S, Login, has_cookie
 from ariacluster_node.gateway.connections import Egress, OriginNetwork
 from ariacluster_node.gateway.content.announcements import Announced, announced_by_redirect
 from ariacluster_node.gateway.content.response import HEAD_TIMEOUT_S, Response
@@ -49,8 +51,6 @@ from ariacluster_node.gateway.errors import (
 )
 from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import media_type_of, retry_after_of
-from ariacluster_node.logins.remembered import TRIAL_VALID_S, Login, has_cookie
-from ariacluster_node.state import retry
 from ariacluster_node.system import exact_urls
 from ariacluster_node.system.clock import Clock
 
@@ -223,7 +223,7 @@ class OriginSession:
 
     def _raise_if(self, why_withheld: str) -> None:
         if why_withheld:
-            self.withheld = GatewayError(retry.LOGIN_WITHHELD, why_withheld)
+            self.withheld = GatewayError(error_codes.LOGIN_WITHHELD, why_withheld)
             raise self.withheld
 
     def end_trial(self) -> None:
@@ -234,7 +234,7 @@ class OriginSession:
     def refuse_login(self, login: Login, link: str) -> GatewayError:
         """Record that a server has refused a remembered login for this link, and return the error for that."""
         assert self._logins is not None
-        self.withheld = GatewayError(retry.LOGIN_WITHHELD, self._logins.refuse(login, link))
+        self.withheld = GatewayError(error_codes.LOGIN_WITHHELD, self._logins.refuse(login, link))
         return self.withheld
 
     def trusts(self, url: str) -> bool:
@@ -346,7 +346,7 @@ class OriginSession:
                 url = self.follow(url, raw.headers["Location"])
                 self.check_redirect(url)
                 targets.append(url)
-            raise GatewayError(retry.REDIRECT_LOOP, "failure.redirects")
+            raise GatewayError(error_codes.REDIRECT_LOOP, "failure.redirects")
         except GatewayError as error:
             error.is_redirected, error.is_logged_in = url != link, login is not None
             if isinstance(error, Redirected) and self.wants_checksums:
@@ -423,7 +423,7 @@ class OriginSession:
             check_link(target, max_chars=MAX_ADDRESS_CHARS)
         except ValueError, InvalidInput:
             scheme = split(location).scheme[:20] or split(url).scheme
-            raise GatewayError(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=scheme)) from None
+            raise GatewayError(error_codes.REDIRECT_LOOP, message("failure.bad_redirect", scheme=scheme)) from None
         if not self.speaks_http(target):
             raise Redirected(target)
         return target
@@ -432,21 +432,21 @@ class OriginSession:
         """Return the error for a response that is neither a success nor a redirect."""
         host = name_of_server(url)
         if raw.status == 407 and (proxy := self.network.proxy_for(split(url), self.options, self.local_servers)):
-            return proxy_error(proxy, retry.UNKNOWN_ERROR, message("proxy.refused", host=host, reply="407"))
+            return proxy_error(proxy, error_codes.UNKNOWN_ERROR, message("proxy.refused", host=host, reply="407"))
         has_login = self._login(link, link) or any(line.lower().startswith("authorization:") for line in self._lines)
         if raw.status == 401 and has_login and not self.trusts(url):
             can_be_trusted = is_trusted(url, [f"{self._scheme}://{host}"])
             reason = message("failure.login_host" if can_be_trusted else "failure.login_plain", host=host)
-            return GatewayError(retry.LOGIN_FAILED, reason, status=401)
+            return GatewayError(error_codes.LOGIN_FAILED, reason, status=401)
         is_remembered = self.network.logins is not None and self.network.logins.find(url) is not None
         if raw.status == 401 and not is_logged_in:
             others = sorted(set(map(name_of_server, self.links)) - {host, ""})
             # A stranger's redirect or document may name the user's server, in order to be given the login for it.
             if others and not has_login and (is_remembered or self.is_for_document):
                 reason = message("failure.login_shared", host=host, others=others[:MAX_NAMED_SERVERS])
-                return GatewayError(retry.LOGIN_FAILED, reason, status=401)
+                return GatewayError(error_codes.LOGIN_FAILED, reason, status=401)
             if is_remembered:
-                return GatewayError(retry.LOGIN_FAILED, message("failure.login_not_sent", host=host), status=401)
+                return GatewayError(error_codes.LOGIN_FAILED, message("failure.login_not_sent", host=host), status=401)
         retry_after = retry_after_of(raw.headers, self.clock.now())
         return status_error(raw.status, host, retry_after, raw.headers.get("X-Error-Code", ""))
 
@@ -481,7 +481,7 @@ class OriginSession:
             return await send(method, url, extra, body, login)
         if used_digest and challenge_of(raw) == "basic":
             raw.release()
-            raise GatewayError(retry.LOGIN_FAILED, message("failure.login_downgrade", host=name_of_server(url)))
+            raise GatewayError(error_codes.LOGIN_FAILED, message("failure.login_downgrade", host=name_of_server(url)))
         return raw
 
     async def _ask_for_scheme(self, send: _Send, method: str, link: str, url: str, extra: Mapping[str, str]) -> None:
@@ -497,7 +497,7 @@ class OriginSession:
                 raw = await send(method, url if needs_query else url.partition("?")[0], extra, b"")
             except GatewayError as error:
                 # Some small servers answer HEAD by closing the connection.
-                if method != "HEAD" or error.code not in (retry.UNKNOWN_ERROR, retry.BAD_RESPONSE):
+                if method != "HEAD" or error.code not in (error_codes.UNKNOWN_ERROR, error_codes.BAD_RESPONSE):
                     raise
                 method, extra = _FIRST_BYTE
                 continue

@@ -8,12 +8,12 @@ from typing import Annotated
 
 import msgspec
 
+from ariacluster.domain import error_codes
 from ariacluster_node.gateway.content.response import HEAD_BYTES, Response
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.gateway.versions import Verdict, Version, compare, match, version_of
-from ariacluster_node.state import retry
 
 
 class FileRequest(msgspec.Struct, frozen=True, tag="file"):
@@ -49,7 +49,7 @@ async def open_range(session: OriginSession, request: RelayRequest) -> Response:
 
     def check_redirect(target: str) -> None:
         if target in request.personal_targets:
-            raise GatewayError(retry.RANGE_MISMATCH, "relay.refused")
+            raise GatewayError(error_codes.RANGE_MISMATCH, "relay.refused")
 
     session.check_redirect = check_redirect
     if request.version.head:
@@ -77,4 +77,4 @@ async def _open(session: OriginSession, request: RelayRequest, wanted: ByteRange
 
 
 def _mismatch() -> GatewayError:
-    return GatewayError(retry.RANGE_MISMATCH, "failure.range_mismatch")
+    return GatewayError(error_codes.RANGE_MISMATCH, "failure.range_mismatch")

@@ -11,11 +11,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.aria2_options import KEEP_PAGE
-from ariacluster.domain.file_names import (
-    staging_name,
-    to_file_name,
-)
+from ariacluster.domain.file_names import staging_name, to_file_name
 from ariacluster.domain.file_types import type_of
 from ariacluster.domain.task import FailureKind, name_of_url
 from ariacluster.domain.task_validation import METALINKS
@@ -52,7 +50,6 @@ from ariacluster_node.gateway.versions import (
     with_new_validators,
     without_differences,
 )
-from ariacluster_node.state import retry
 from ariacluster_node.storage.interface import Generation
 
 MIN_RECORDED_BYTES = 256 * 1024
@@ -349,7 +346,7 @@ class RemoteFile:
 
     def _note_change(self, mirror: Mirror, error: GatewayError) -> None:
         """End the download if the error says that a mirror which has already sent bytes has another version now."""
-        if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in self._versions:
+        if error.code in (error_codes.FILE_CHANGED, error_codes.RANGE_MISMATCH) and mirror.key in self._versions:
             self.change = error
             self._on_change()
 
@@ -414,7 +411,7 @@ class RemoteFile:
         # within `plain_hops`, and so got no Range header.
         if response.redirects >= plain_hops:
             if "If-Range" not in headers:
-                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+                raise GatewayError(error_codes.CANNOT_RESUME, "failure.no_resume")
             mirror.knows_if_range = False
         return await self._open_address(mirror, wanted, response.url, 0)
 
@@ -456,11 +453,11 @@ class RemoteFile:
         if not (seen.encoding and response.extent.start):
             self._check_listed_size(response.extent.size)
         if self._spec.metalink_size and seen.size not in (0, self._spec.size):
-            raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
+            raise GatewayError(error_codes.CANNOT_RESUME, message("failure.size", size=self._spec.size))
         if response.extent.start and (known := self._versions.get(mirror.key)):
             is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
             if (is_text and seen.media_type != known.media_type) or seen.encoding != known.encoding:
-                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+                raise GatewayError(error_codes.CANNOT_RESUME, "failure.no_resume")
         self._check_page(mirror, response, seen, is_named=bool(disposition))
         if not self.page_check.title:
             self._check_announced(response, seen)
@@ -478,7 +475,7 @@ class RemoteFile:
         # The size and the checksums of an encoded body may each describe either of its forms.
         if (has_other_size or announced.is_contradictory) and not seen.encoding:
             raise GatewayError(
-                retry.WRONG_CHECKSUM, message("failure.not_as_announced", host=name_of_server(response.url))
+                error_codes.WRONG_CHECKSUM, message("failure.not_as_announced", host=name_of_server(response.url))
             )
 
     async def _check_response(self, mirror: Mirror, response: Response) -> None:
@@ -503,7 +500,7 @@ class RemoteFile:
 
     def _check_listed_size(self, size: int | None) -> None:
         if size is not None and (listed := self._spec.listed_size) not in (None, size):
-            raise GatewayError(retry.WRONG_SIZE, message("failure.listed_size", listed=listed, sent=size))
+            raise GatewayError(error_codes.WRONG_SIZE, message("failure.listed_size", listed=listed, sent=size))
 
     async def _add_validators(self, mirror: Mirror, response: Response, known: Version, seen: Version) -> Version:
         """Return the version of a partial response that has come without an ETag or date, by making a further request.
@@ -527,7 +524,7 @@ class RemoteFile:
                 except GatewayError:
                     # The server may refuse because the first response is still open. A resumed attempt would fail here again,
                     # so the download must start over.
-                    raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
+                    raise GatewayError(error_codes.CANNOT_RESUME, "failure.no_resume") from None
         return replace(whole, size=seen.size or whole.size)
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
@@ -620,7 +617,7 @@ class RemoteFile:
         """
         if seen.size > MAX_SIZE:
             reason = message("failure.too_large", most=format_size(MAX_SIZE))
-            raise GatewayError(retry.BAD_RESPONSE, reason, kind=FailureKind.LINK)
+            raise GatewayError(error_codes.BAD_RESPONSE, reason, kind=FailureKind.LINK)
         state = FileState(
             self._versions,
             self._links_key,
@@ -723,8 +720,8 @@ class RemoteFile:
     def _change_error(self, mirror: Mirror) -> GatewayError:
         """Return the error for a file that has changed: during this attempt, or since the attempt that left a partial file."""
         if self._has_sent or self.name not in self._record.partial_files:
-            return GatewayError(retry.RANGE_MISMATCH, "failure.range_mismatch")
-        return GatewayError(retry.FILE_CHANGED, message("released.changed", host=name_of_server(mirror.link)))
+            return GatewayError(error_codes.RANGE_MISMATCH, "failure.range_mismatch")
+        return GatewayError(error_codes.FILE_CHANGED, message("released.changed", host=name_of_server(mirror.link)))
 
 
 async def _sends_clock(known: Version, seen: Version, fetch_version: FetchVersion) -> bool:

@@ -7,7 +7,7 @@ from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from typing import NamedTuple
 
-from ariacluster_node.state.retry import MAX_RETRY_AFTER_MS
+from ariacluster.domain.error_codes import MAX_RETRY_AFTER_MS
 
 _CONTENT_RANGE = re.compile(r"(?:bytes[ =]?)? *([0-9]{1,18})-([0-9]{1,18})/(?:([0-9]{1,18})|\*)", re.IGNORECASE)
 _NUMBER = re.compile(r"([0-9]{1,18})[0-9]*(?:\.[0-9]*)?")

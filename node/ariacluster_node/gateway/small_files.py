@@ -18,6 +18,7 @@ import msgspec
 import structlog
 
 from ariacluster.credential_detection import is_trusted, with_login
+from ariacluster.domain import error_codes
 from ariacluster.domain.checksums import DIGESTS, GIT_BLOB, start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict
 from ariacluster.domain.listing import Entry
@@ -28,8 +29,8 @@ from ariacluster.timing import Backoff, loop_time
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.page_check import PageCheck
-from ariacluster_node.gateway.error_pages import PAGE_BYTES
-from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected, page_reason
+from ariacluster_node.gateway.error_pages import PAGE_BYTES, page_reason
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError, Redirected
 from ariacluster_node.gateway.interface import MAX_SMALL_BYTES, ClientRequest, SmallFile, SmallFileClient
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.relay import FileRequest
@@ -45,7 +46,6 @@ from ariacluster_node.gateway.uplinks import (
     UplinkBalancer,
 )
 from ariacluster_node.gateway.version_record import VersionRecord
-from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
 
 log = structlog.get_logger()
@@ -129,7 +129,7 @@ async def fetch_file(session: OriginSession, entry: Entry, admit: Admit) -> Smal
 
 def _refuse_page(name: str, check: PageCheck) -> None:
     if check.title:
-        raise GatewayError(retry.WHOLE_PAGE, page_reason(name, check.title, check.obstacle))
+        raise GatewayError(error_codes.WHOLE_PAGE, page_reason(name, check.title, check.obstacle))
 
 
 def _modified_in(headers: Mapping[str, str]) -> int:
@@ -166,21 +166,23 @@ async def _read(body: Body, max_bytes: int, admit: Admit) -> bytes | None:
 async def _check(data: bytes, entry: Entry) -> None:
     """Raise `GatewayError` if the file has another size or checksum than its entry."""
     if entry.size not in (None, len(data)):
-        raise GatewayError(retry.WRONG_CHECKSUM, message("failure.listed_size", listed=entry.size, sent=len(data)))
+        raise GatewayError(
+            error_codes.WRONG_CHECKSUM, message("failure.listed_size", listed=entry.size, sent=len(data))
+        )
     if entry.checksum:
         await _check_sum(data, entry.checksum)
 
 
 async def _check_sum(data: bytes, checksum: str, reason: str = "failure.checksum") -> None:
     if checksum.partition("=")[0] not in (*DIGESTS, GIT_BLOB):
-        raise GatewayError(retry.BAD_OPTION, "failure.checksum")
+        raise GatewayError(error_codes.BAD_OPTION, "failure.checksum")
     hashed, expected = start_hash(checksum, len(data))
     if len(data) > MAX_HASHED_IN_LOOP:
         await asyncio.to_thread(hashed.update, data)
     else:
         hashed.update(data)
     if hashed.hexdigest() != expected:
-        raise GatewayError(retry.WRONG_CHECKSUM, reason)
+        raise GatewayError(error_codes.WRONG_CHECKSUM, reason)
 
 
 # -- connections -----------------------------------------------------------------------------------------------------
@@ -382,10 +384,10 @@ class _Client:
                 return await self._request_file(entry)
             except GatewayError as error:
                 if is_raised:
-                    is_one_too_many = error.kind in retry.SERVER_PROBLEMS or error.status in _REFUSALS
+                    is_one_too_many = error.kind in error_codes.SERVER_PROBLEMS or error.status in _REFUSALS
                 else:
                     is_one_too_many = error.status in _BUSY and (others > 0 or self._direct.used > 1)
-                if is_one_too_many or error.kind in retry.SERVER_PROBLEMS:
+                if is_one_too_many or error.kind in error_codes.SERVER_PROBLEMS:
                     self._limit.count_refusal(limit, loop_time())
                 if error.retry_after or not is_one_too_many or self._limit.value >= limit:
                     raise

@@ -33,8 +33,8 @@ from ariacluster_node.state.commands import Command, Edit, RecordSyncCheck, Subm
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import ALL, with_defaults
 from ariacluster_node.state.file_locations import Folders, is_wanted_in, keeping_folders, named_folders
-from ariacluster_node.state.handlers.file_handlers import request_of
 from ariacluster_node.state.proposals import IS_TRUSTED
+from ariacluster_node.state.queries.same_files import request_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.tasks.actions import TaskActions

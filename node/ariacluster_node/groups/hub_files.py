@@ -17,7 +17,7 @@ from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import is_followed_document
 from ariacluster.protocol.groups import MAX_TREE_ENTRIES, Changes, GroupCreate, GroupPreview, SingleFile, TreeEntry
 from ariacluster_node.groups.plan import Plan
-from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, blocking_duplicates
+from ariacluster_node.state.queries.same_files import MAX_SOURCES, blocking_duplicates
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.submit import Submissions

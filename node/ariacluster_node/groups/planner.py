@@ -24,7 +24,7 @@ from ariacluster_node.groups.targets import Targets
 from ariacluster_node.sources import gguf
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.handlers.file_handlers import request_of
+from ariacluster_node.state.queries.same_files import request_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.tasks.listings import Listings

@@ -16,9 +16,9 @@ from ariacluster_node.state import log_codec
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, LearnServerKeys, SetLock
 from ariacluster_node.state.commands.cluster_commands import ServerKeys
-from ariacluster_node.state.handlers.server_key_handlers import is_unowned
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.proposals import HEAD_BYTES, MAX_COMMANDS
+from ariacluster_node.state.queries.server_keys import is_unowned
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent
 

@@ -12,10 +12,11 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.task_resources import ServerKeysResult
+from ariacluster_node.gateway.auth.interface import KeyCheck, key_name_of
 from ariacluster_node.state import proposals
 from ariacluster_node.state.commands import AcceptServerKeys, LearnServerKeys, Retry
 from ariacluster_node.state.commands.cluster_commands import ServerKeys
-from ariacluster_node.state.handlers.server_key_handlers import MAX_FINGERPRINTS, has_room, is_unowned
+from ariacluster_node.state.queries.server_keys import MAX_FINGERPRINTS, has_room, is_unowned
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.retry import key_refusal, refused_key
 from ariacluster_node.system.concurrency import in_turns
@@ -30,12 +31,7 @@ the error advises."""
 _FINGERPRINT = re.compile(r"SHA256:[A-Za-z0-9+/]{43}")
 
 
-def key_name_of(url: Url) -> str:
-    """Return the name by which a server's keys are remembered and accepted: `sftp://host:port`."""
-    return f"sftp://{url.host.removesuffix('.')}:{url.port}"
-
-
-class KnownKeys:
+class KnownKeys(KeyCheck):
     """The keys of SFTP servers: those in the state, and those that this node has learned without a leader.
 
     `load` and `save` read and write the latter, so that they outlast a restart.
@@ -59,7 +55,6 @@ class KnownKeys:
         """For known servers: the fingerprint and type of the key that was refused last. A listing leaves no other trace."""
 
     def knows(self, url: Url) -> bool:
-        """Return whether keys are remembered for the server of this link."""
         return self._keys_of(key_name_of(url)) is not None
 
     async def objection(
@@ -72,20 +67,6 @@ class KnownKeys:
         task_id: str,
         fetch_others: Callable[[], Awaitable[list[str]]],
     ) -> str:
-        """Return the message that says why a server with this key must get no login; empty if it may.
-
-        Raises `AriaClusterError` if the key is new and can't be stored.
-
-        Args:
-            server: The result of `key_name_of`.
-            fingerprint: That of the key which the server has used.
-            key_type: The type of that key, for the message.
-            proxy: The proxy that the download has chosen itself, if any. It may lead to any machine, so a key that is learned
-                through it counts only for that proxy, and only while the server itself is unknown.
-            task_id: The id of the download; empty for a listing.
-            fetch_others: Returns the fingerprints of the server's other keys. They are remembered, too, because SSH clients
-                prefer different types: aria2 for Windows knows only RSA.
-        """
         if not _SERVER.fullmatch(server):
             return "input.server_name"
         async with self._turns.setdefault(server, asyncio.Lock()):

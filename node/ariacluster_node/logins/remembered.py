@@ -8,15 +8,16 @@ from dataclasses import dataclass, field
 import msgspec
 import structlog
 
-from ariacluster.credential_detection import has_own_login, redact_url
+from ariacluster.credential_detection import redact_url
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.settings import MAX_TEXT_CHARS, RememberedLogin
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.domain.url_parser import decoded, server_of, split
+from ariacluster.domain.url_parser import server_of
 from ariacluster.messages import message
 from ariacluster.protocol.requests import ServerLogin
 from ariacluster.timing import loop_time
+from ariacluster_node.gateway.auth.interface import TRIAL_VALID_S, Login, Logins
 from ariacluster_node.state import trust
 from ariacluster_node.state.commands import RefuseLogin
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -29,8 +30,6 @@ log = structlog.get_logger()
 TRIAL_TIMEOUT_S = 10.0
 """The longest wait for the result of a login's trial. FTP and SSH servers delay a refusal by up to five seconds."""
 
-TRIAL_VALID_S = 1.0
-"""For this time after a server's last answer, requests need no new trial. So a folder's files don't wait for each other."""
 
 REPORT_INTERVAL_S = 5.0
 """The pause before a refusal is reported again, if the cluster had no leader."""
@@ -40,31 +39,6 @@ MIN_REPORT_INTERVAL_S = 0.5
 
 IDLE_S = 3_600.0
 """The longest sleep while there is nothing to report."""
-
-
-class Login(ServerLogin, frozen=True, kw_only=True):
-    """A remembered login in decrypted form."""
-
-    server: str
-    saved_at: int
-    """See `RememberedLogin.saved_at`."""
-
-    @property
-    def ftp_options(self) -> dict[str, str]:
-        """The aria2 options that log in to an FTP or SFTP server."""
-        return {"ftp-user": self.user, "ftp-passwd": self.password}
-
-    def suits(self, link: str, headers: Sequence[str], options: Mapping[str, str]) -> bool:
-        """Return whether a request may get this login, because it brings no login of its own, and no key to trust."""
-        names_other_user = decoded(split(link).login or "") not in ("", self.user)
-        # A browser's extension adds the site's cookies to every download, so those replace only a remembered cookie.
-        has_own = has_own_login(headers, options, counts_cookies=has_cookie(self.headers))
-        return not (names_other_user or has_own or "ssh-host-key-md" in options)
-
-
-def has_cookie(headers: Sequence[str]) -> bool:
-    """Return whether one of these header lines is a cookie."""
-    return any(line.lower().startswith("cookie:") for line in headers)
 
 
 @dataclass
@@ -77,10 +51,8 @@ class _Trial:
     has_ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class RememberedLogins:
-    """Decides whether and when this node's requests send a remembered login.
-
-    A request calls `find`, then `take_turn`, and once it has the answer `refuse` or `end_trial`.
+class RememberedLogins(Logins):
+    """The logins in the cluster's settings, with the trials and refusals that this node has seen.
 
     The function `is_away` returns whether this node is a laptop in a foreign network.
     """
@@ -102,7 +74,6 @@ class RememberedLogins:
         return msgspec.structs.replace(task.spec, may_use_logins=may_use)
 
     def find(self, link: str) -> Login | None:
-        """Return the login for the server of a link; None if there is none, or if it can't be decrypted."""
         if not self._stored or (stored := self._stored.get(server := server_of(link))) is None:
             return None
         try:
@@ -116,11 +87,6 @@ class RememberedLogins:
         return any(server in self._stored or server in self._trials for server in map(server_of, links))
 
     async def take_turn(self, login: Login, *, is_protected: bool) -> str:
-        """Wait until a request may send the login. Return a message if it must not; else an empty string.
-
-        After a pause, one request goes first. Otherwise a changed password would be sent once for each waiting download.
-        `is_protected` says that the connection is encrypted, and that the server must prove who it is.
-        """
         if not is_protected and await self._is_away():
             node = self._replica.state.name_of(self._replica.node_id)
             return message("login.away", server=login.server, node=node)
@@ -136,20 +102,17 @@ class RememberedLogins:
         return self.why_withheld(login)
 
     def begin_trial(self, login: Login) -> None:
-        """Make further requests with this login wait, unless they do already."""
         trial = self._trials.get(login.server)
         if trial is None or trial.login != login or trial.until <= loop_time() or trial.has_ended.is_set():
             self._trials[login.server] = _Trial(login, loop_time() + TRIAL_TIMEOUT_S)
 
     def end_trial(self, login: Login) -> None:
-        """Let the waiting requests go on, because one with this login has ended."""
         trial = self._trials.get(login.server)
         if trial and trial.login == login:
             trial.until = loop_time() + TRIAL_VALID_S
             trial.has_ended.set()
 
     def refuse(self, login: Login, link: str) -> str:
-        """Note that the server has refused the login for this link, and return the message for users."""
         if not self.why_withheld(login):
             log.warning("login refused", server=login.server)
             self._refusals[login.server] = RefuseLogin(login.server, login.saved_at, redact_url(link)[:MAX_TEXT_CHARS])
@@ -184,7 +147,6 @@ class RememberedLogins:
         return stored is not None and stored.saved_at == refusal.saved_at and not stored.refused_link
 
     def why_withheld(self, login: Login) -> str:
-        """Return the message that the login was refused, replaced or forgotten; empty if it may still be sent."""
         stored, own = self._stored.get(login.server), self._refusals.get(login.server)
         if stored is None or stored.saved_at != login.saved_at:
             return message("login.changed", server=login.server)

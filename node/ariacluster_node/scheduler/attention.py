@@ -14,7 +14,7 @@ from itertools import starmap
 from typing import NamedTuple
 
 from ariacluster.domain.causes import Cause, cause_of, causes_in
-from ariacluster.domain.file_selection import file_choice
+from ariacluster.domain.documents.file_selection import file_choice
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState, Trouble, name_of
 from ariacluster.messages import message
 from ariacluster_node.peers.status_report import disk_problem

@@ -8,7 +8,7 @@ from ariacluster.messages import to_text
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state.commands import Assign, Command, Move, Refusal, Release
-from ariacluster_node.state.handlers.cluster_handlers import check_deadlines
+from ariacluster_node.state.queries.deadlines import check_deadlines
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ariacluster.domain.causes import Cause, blames_older_files, cause_of, causes_in, quoted_error, shows_torrent
+from ariacluster.domain.error_codes import SERVER_PROBLEMS
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings, Strategy, TorrentUse
 from ariacluster.domain.task import CopyJob, FailureKind, Task, TaskState
@@ -24,7 +25,6 @@ from ariacluster_node.state.origin_servers import Hold, OriginAccess, common_out
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import (
     SERVER_FAILURES,
-    SERVER_PROBLEMS,
     awaited_login,
     connection_failure,
     counts_tries,

@@ -5,6 +5,7 @@ from contextlib import closing, suppress
 
 import msgspec
 
+from ariacluster.domain.error_codes import BAD_RESPONSE
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway import error_pages
@@ -16,7 +17,6 @@ from ariacluster_node.sources.http_folders import without_session
 from ariacluster_node.sources.index_fetching import fetch_index, is_index, is_static_page
 from ariacluster_node.sources.page_requests import CONNECTIONS, Page
 from ariacluster_node.sources.walk import Walk, valid_size
-from ariacluster_node.state.retry import BAD_RESPONSE
 from ariacluster_node.system.concurrency import in_turns, run_all
 
 SIZES_TIMEOUT_S = 30.0

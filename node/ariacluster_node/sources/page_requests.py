@@ -9,6 +9,7 @@ from io import BytesIO
 from types import TracebackType
 from typing import Self
 
+from ariacluster.domain.error_codes import TIMEOUT
 from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.listing import MAX_ENTRIES
 from ariacluster.domain.task import FailureKind
@@ -19,7 +20,6 @@ from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
 from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.response_headers import codings_of
 from ariacluster_node.sources.page_budget import NoRoom, PageBudget, Share
-from ariacluster_node.state.retry import TIMEOUT
 
 CONNECTIONS = 6
 """The most requests that a listing makes at once, as in browsers. Python's `http.server` drops further connections that arrive

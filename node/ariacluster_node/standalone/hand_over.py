@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import has_same_route, public_options, with_links
-from ariacluster.domain.file_selection import same_selection
+from ariacluster.domain.documents.file_selection import same_selection
 from ariacluster.domain.seeding import can_seed
 from ariacluster.domain.task import FINAL, NO_DATA, Copy, CopyJob, CopyState, Result, Task, TaskState, after_transition
 from ariacluster.domain.task_spec import GroupSpec, spec_hash, spec_size
@@ -47,8 +47,8 @@ from ariacluster_node.state.file_locations import (
     short_hash,
     surviving_keepers,
 )
-from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.merge_rules import as_unauthorized, paused_for_review, recency, task_hash
+from ariacluster_node.state.queries.same_files import files_hash
 from ariacluster_node.state.redownload import without_files
 from ariacluster_node.state.state_machine import apply
 

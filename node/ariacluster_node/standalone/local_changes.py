@@ -9,13 +9,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import NoQuorum
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import (
-    CopyState,
-    Task,
-    TaskState,
-    after_transition,
-    name_of,
-)
+from ariacluster.domain.task import CopyState, Task, TaskState, after_transition, name_of
 from ariacluster.messages import message
 from ariacluster_node.standalone import ownership
 from ariacluster_node.standalone.ownership import Reach
@@ -61,8 +55,8 @@ from ariacluster_node.state.file_locations import (
     is_wanted_in,
     keepers_of,
 )
-from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, files_hash
 from ariacluster_node.state.history import History
+from ariacluster_node.state.queries.same_files import MAX_SOURCES, files_hash
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.redownload import without_files
 from ariacluster_node.state.state_machine import ApplyResult, apply

@@ -1,7 +1,7 @@
 """The replicated state, and the commands that change it.
 
 Entry point: `replica.py` holds this node's copy of the state and proposes commands. `commands/` defines the commands, and
-`state_machine.py` applies them with the functions in `handlers/`.
+`state_machine.py` applies them with the functions in `handlers/`. `queries/` answers questions about the state.
 
 Invariants:
 - `apply` never raises. A command takes effect completely, or is refused in the same way on all nodes.

@@ -6,7 +6,8 @@ from typing import Any
 
 from ariacluster import credential_detection
 from ariacluster.domain.causes import details_of, reports_stand_in
-from ariacluster.domain.file_selection import file_choice
+from ariacluster.domain.documents.file_selection import file_choice
+from ariacluster.domain.error_codes import LOCAL_SERVER, SSH_REFUSED, WHOLE_PAGE
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.member import UNKNOWN_FREE, Member
 from ariacluster.domain.settings import ClusterSettings
@@ -19,9 +20,6 @@ from ariacluster.time_zones import to_datetime
 from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.retry import (
-    LOCAL_SERVER,
-    SSH_REFUSED,
-    WHOLE_PAGE,
     awaited_login,
     final_failure,
     is_folder_link,

@@ -355,3 +355,14 @@ def stored_bytes(task: Task, folders: Folders) -> int:
 def size_of(task: Task) -> int:
     """Return the size of one copy of the task's files in bytes; 0 if unknown."""
     return task.result.total_bytes if task.result else task.size
+
+
+def needs_download(task: Task, folders: Folders) -> bool:
+    """Return whether a retry downloads the files again: they are gone, or their delivery waits for a lost node."""
+    is_stuck = task.state is TaskState.DELIVERING or (task.is_group and is_awaited(task, folders))
+    return all(is_stuck and folders[copy.folder].is_lost for copy in copies_with_files(task, folders))
+
+
+def has_failed(copy: Copy) -> bool:
+    """Return whether a retry has something to do for this copy: it has an error, or its keeper was given up."""
+    return bool(copy.error) or (copy.left_out and copy.is_keeper)

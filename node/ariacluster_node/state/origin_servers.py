@@ -1,6 +1,5 @@
 """The origin servers (`host:port`) of tasks: their connection limits, and the backoff when they are busy or unreachable."""
 
-import re
 from collections.abc import Callable, Mapping
 from enum import IntEnum
 from functools import lru_cache
@@ -11,16 +10,12 @@ import msgspec
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster.domain.url_parser import PORTS, split
+from ariacluster.domain.url_parser import origin_of
 from ariacluster.messages import message
 from ariacluster.units import format_wait
 
 DEFAULT_CONNECTIONS = 8
 """Connections that a download opens to each origin by default: aria2's `split` as the node sets it."""
-
-
-_PLAIN = re.compile(r"(https?|s?ftp)://([a-z0-9.-]+)(?=[/?#]|\Z)")
-"""Matches the scheme and host of a link that has no port, login or upper case. This is the fast path for most links."""
 
 
 class Hold(msgspec.Struct, frozen=True, gc=False):
@@ -123,14 +118,6 @@ def origins_of(spec: TaskSpec) -> tuple[str, ...]:
 def _origins_of(urls: tuple[str, ...]) -> tuple[str, ...]:
     found = [origin for url in urls if (origin := origin_of(url))]
     return tuple(found if len(found) < 2 else sorted(set(found)))
-
-
-def origin_of(url: str) -> str:
-    """Return `host:port` of a link; empty if it has none."""
-    if plain := _PLAIN.match(url):
-        return f"{plain[2]}:{PORTS[plain[1]]}"
-    parts = split(url)
-    return f"{parts.host}:{parts.port}" if parts.host and parts.scheme in PORTS else ""
 
 
 def hash_links(spec: TaskSpec) -> int:

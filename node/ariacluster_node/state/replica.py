@@ -38,8 +38,8 @@ from ariacluster_node.state.commands import (
     UseOrigin,
     required_version,
 )
-from ariacluster_node.state.handlers.failure_handlers import with_verdict
 from ariacluster_node.state.proposals import build_proposals
+from ariacluster_node.state.queries.verdicts import with_verdict
 from ariacluster_node.state.replica_mode import ALLOWED, Fallback, Mode
 from ariacluster_node.state.state_machine import ApplyResult, apply, has_dropped_secret
 from ariacluster_node.system.clock import Clock

@@ -9,13 +9,13 @@ import msgspec
 import structlog
 
 from ariacluster.credential_detection import redact_message
+from ariacluster.domain import error_codes
 from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import Unavailable, UnknownOutcome, UnsupportedCommand, explain
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import shorten
 from ariacluster.timing import loop_time
-from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Assign, Command, Fail, Outcome, RecordIncident
 from ariacluster_node.state.replica import Replica
 
@@ -149,11 +149,11 @@ def attempt_failed(
     `kind` overrides the cause that follows from `code`, and `at_fault` blames this node whatever the code. `retry_after` (ms),
     `fetched` (bytes) and `permanent` are the fields of `Fail`.
     """
-    if code == retry.IO_ERROR and Cause.FILE_IN_USE in causes_in(reason):
+    if code == error_codes.IO_ERROR and Cause.FILE_IN_USE in causes_in(reason):
         kind = FailureKind.IN_USE
-    elif at_fault or code == retry.IO_ERROR:
+    elif at_fault or code == error_codes.IO_ERROR:
         kind = FailureKind.NODE
     elif kind is None:
-        kind = retry.meaning_of(code, reason).kind
+        kind = error_codes.meaning_of(code, reason).kind
     reason, jitter = shorten(redact_message(reason), MAX_MESSAGE_CHARS), secrets.randbelow(1000) / 1000
     return Fail(task.id, task.attempt, kind, code, reason, jitter, retry_after, fetched, permanent)

@@ -11,10 +11,10 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import NamedTuple
 
+from ariacluster.domain.documents.file_selection import selected_numbers
 from ariacluster.domain.documents.torrent import Torrent, read_torrent
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.file_names import portable_paths
-from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.listing import StoredListing
 from ariacluster.domain.task import FileEntry, Task, TaskState
 from ariacluster.timing import loop_time

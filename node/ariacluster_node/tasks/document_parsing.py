@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import has_passkey, redact_url
-from ariacluster.domain import file_selection
+from ariacluster.domain.documents import file_selection
 from ariacluster.domain.documents.metalink import MetalinkFile, read_metalink, with_base_uri
 from ariacluster.domain.documents.torrent import read_torrent
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge

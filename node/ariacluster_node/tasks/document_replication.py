@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain import file_selection
+from ariacluster.domain.documents import file_selection
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task

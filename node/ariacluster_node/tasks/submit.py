@@ -27,7 +27,8 @@ from ariacluster.credential_detection import (
     with_login,
     with_trusted_hosts,
 )
-from ariacluster.domain import file_selection, task_validation
+from ariacluster.domain import task_validation
+from ariacluster.domain.documents import file_selection
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -67,9 +68,8 @@ from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, StopSe
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_pin, check_target, resolve_here
 from ariacluster_node.state.file_locations import copies_with_files, folders_of
-from ariacluster_node.state.handlers.file_handlers import MAX_SOURCES, blocking_duplicates
-from ariacluster_node.state.handlers.private_torrents import outdated_task
 from ariacluster_node.state.proposals import IS_TRUSTED
+from ariacluster_node.state.queries.same_files import MAX_SOURCES, blocking_duplicates, outdated_task
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.state.retry import awaited_login
 from ariacluster_node.system.clock import Clock

@@ -1,7 +1,8 @@
 """Run the tasks that are assigned to this node, and report their progress and results.
 
 Entry point: `worker.py` runs the loop. In each iteration (a round), `reconcile.py` plans the next actions, and
-`plan_execution.py` carries them out. `groups/` downloads folders, models and named lists.
+`plan_execution.py` carries them out. A complete download goes to `publish_plan.py` and `completion.py`.
+`groups/` downloads folders, models and named lists.
 
 Invariants:
 - Each task from the log is validated like a new one before it starts.

@@ -5,17 +5,14 @@ from itertools import accumulate
 
 import msgspec
 
-from ariacluster.domain.aria2_options import KEEP_PAGE
+from ariacluster.domain import error_codes
+from ariacluster.domain.error_codes import DISK_FULL
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.task import Copy, Result, Task, name_of
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.task import Copy, Result, Task
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.gateway.error_pages import Obstacle
-from ariacluster_node.gateway.errors import page_reason
-from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Command,
@@ -28,7 +25,6 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.file_locations import differing_paths
 from ariacluster_node.state.origin_servers import hash_links
-from ariacluster_node.state.retry import DISK_FULL
 from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, attempt_failed
 from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.interface import Receipt
@@ -70,38 +66,14 @@ async def outcome_of(action: Awaitable[list[Command]]) -> Outcome:
         return error
 
 
-def error_meaning(download: Download) -> retry.ErrorMeaning:
+def error_meaning(download: Download) -> error_codes.ErrorMeaning:
     """Return the meaning of the error that ended the download."""
-    return retry.meaning_of(download.error_code, download.error_message)
+    return error_codes.meaning_of(download.error_code, download.error_message)
 
 
 def aria2_crashed(task: Task, crashes: int) -> Fail:
     """Build the failure of a task that crashed aria2c `crashes` times on this node."""
     return attempt_failed(task, 0, message("failure.crashes", n=crashes), at_fault=True)
-
-
-def page_message(task: Task, title: str, is_index: bool, obstacle: Obstacle | None = None) -> str:
-    """Return a message if a complete download seems to be an unwanted web page; empty if it may be published.
-
-    Args:
-        title: The title of the error page that the download seems to be; empty if it doesn't look like one.
-        is_index: Whether the download is a server's index page of a folder.
-        obstacle: The kind of that page, if it is known.
-    """
-    spec = task.spec
-    if spec.options.get(KEEP_PAGE) == "true":
-        return ""
-    # A folder's index page is accepted if a file name or a checksum shows that the user wants the page itself. It is also
-    # accepted for aria2's clients, which expect to get it.
-    names_page = any(split(url).path.endswith((".htm", ".html")) for url in spec.urls)
-    if is_index and not (spec.out or spec.checksum or spec.from_rpc or names_page):
-        return "failure.folder_link"
-    return title and page_reason(name_of(task), title, obstacle)
-
-
-def got_web_page(task: Task, reason: str) -> Fail:
-    """Build the failure of a task whose link returns a web page instead of the file. `reason` is from `page_message`."""
-    return attempt_failed(task, retry.WHOLE_PAGE, reason)
 
 
 def filled_disk(task: Task, error: NoRoom, fetched: int) -> Fail:
@@ -135,7 +107,7 @@ def download_failed(task: Task, download: Download) -> Fail:
     reason = meaning.message
     if parse(download.error_message):  # The text is a message code, so the node has found the error, not aria2.
         reason = download.error_message
-    elif download.tracker_message and download.error_code == retry.UNFINISHED:
+    elif download.tracker_message and download.error_code == error_codes.UNFINISHED:
         reason = download.tracker_message  # aria2 has given up after `bt-stop-timeout`.
     elif download.error_message:
         # The sentence for users leaves out aria2's own text. The message carries that text only for aria2 clients and for the

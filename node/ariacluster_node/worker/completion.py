@@ -1,4 +1,4 @@
-"""Complete finished downloads: reject error pages, publish the files, report them, and measure their rate."""
+"""Publish complete downloads as `publish_plan.py` says, report them, and measure their rate."""
 
 import asyncio
 import math
@@ -6,44 +6,30 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-import msgspec
 import structlog
 
-from ariacluster.credential_detection import is_public_request
-from ariacluster.domain.aria2_options import keeping_page
-from ariacluster.domain.causes import Cause, cause_of, causes_in
+from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.error_codes import FILE_EXISTS, IO_ERROR, WHOLE_PAGE
 from ariacluster.domain.errors import AriaClusterError, Unavailable
-from ariacluster.domain.name_conflicts import FILE_EXISTS, Naming, naming_of
 from ariacluster.domain.seeding import will_seed
-from ariacluster.domain.task import CopyJob, Task, TaskState
-from ariacluster.domain.task_validation import is_one_file
+from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import to_text
-from ariacluster.timing import Backoff, loop_time
+from ariacluster.timing import loop_time
 from ariacluster_node.logins.remembered import RememberedLogins
-from ariacluster_node.state import keepers
 from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.file_locations import folders_of
-from ariacluster_node.state.handlers.file_handlers import files_hash
-from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.storage.download_folder import are_related
-from ariacluster_node.storage.interface import PublishRequest, StagingFolder
-from ariacluster_node.worker.attempt_results import (
-    Outcome,
-    attempt_completed,
-    completed_earlier,
-    got_web_page,
-    outcome_of,
-    page_message,
-)
+from ariacluster_node.storage.interface import Receipt, StagingFolder
+from ariacluster_node.worker import publish_plan
+from ariacluster_node.worker.attempt_results import Outcome, attempt_completed, completed_earlier, outcome_of
 from ariacluster_node.worker.background_checks import CheckKind
 from ariacluster_node.worker.context import WorkerContext
-from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, content_hash
+from ariacluster_node.worker.publish_plan import Postponed, Publish, RejectPage
+from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted
 
 log = structlog.get_logger()
 
-SMALL_FILE_BYTES = 8 * 1024 * 1024
-"""Files up to this size are flushed to disk while the worker waits. Larger ones are flushed in the background."""
 
 CLAIM_TIMEOUT_S = 2.0
 """Seconds to wait for the cluster to record that a finished download has started here; see `Completion._claim`.
@@ -51,25 +37,11 @@ CLAIM_TIMEOUT_S = 2.0
 A commit takes milliseconds. If it takes this long, the node is probably cut off, and publishes its files anyway.
 """
 
-FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 300.0
-"""Seconds until a failed publication is tried again. The pause doubles each time."""
-
 AVERAGING_S = 2.0
 """Time constant in seconds of the moving average in `CompletionRate`.
 
 It equals `placement.PREFETCH_S`, so that each completion lets a node prefetch one more task, as in TCP's slow start.
 """
-
-
-class Postponed(NamedTuple):
-    """The retry schedule of a complete download that could not be published."""
-
-    due: float
-    """When to try again, in seconds of loop time."""
-    backoff: Backoff
-    """Provides the pause after the next failure."""
-    is_in_use: bool
-    """Whether the download only waits for a file that another program has open."""
 
 
 class Completion:
@@ -96,35 +68,20 @@ class Completion:
         Large files are first flushed to disk in the background, which can take many seconds. Their outcome is empty until a
         later call publishes them.
         """
-        claimed = await self._claim([task for (task,) in actions if self._is_due(task)])
-        pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._page_problem(task)}
-        tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
-        requests = [self._request(task, content_hash(task.spec)) for task in tasks]
-        for task, request in zip(tasks, requests, strict=True):
-            if will_seed(task):
-                await self._storage.begin_view(request)
-        receipts = await self._storage.publish_all(requests)
-        failed = [task.id for task, receipt in zip(tasks, receipts, strict=True) if isinstance(receipt, Unavailable)]
-        removal_errors: dict[str, AriaClusterError | None] = {}
-        # A fault of the node doesn't fail the task: it is published later.
-        faulty = self._health.health.faulty or (bool(failed) and not await self._health.check_folder())
-        if failed and not faulty:
-            removal_errors = dict(zip(failed, await self._aria2.remove_all(failed), strict=True))
-            self._staging.invalidate()
-        outcomes: dict[str, Outcome] = pages
-        for task, receipt in zip(tasks, receipts, strict=True):
-            if isinstance(receipt, Unavailable):
-                if faulty:
-                    outcomes[task.id] = receipt
-                else:
-                    outcomes[task.id] = removal_errors[task.id] or self._postpone(task, receipt.message)
-                continue
-            self._postponed.pop(task.id, None)
-            self._staging.entries[task.id] = StagingFolder(receipt)
-            self._aria2.clear_suspicion(task)
-            log.info("published", task=task.id, files=receipt.result.file_count, bytes=receipt.result.total_bytes)
-            outcomes[task.id] = await outcome_of(self._finish(ReportCompleted(task, receipt)))
+        tasks = await self._claim([task for (task,) in actions if self._is_due(task)])
+        outcomes: dict[str, Outcome] = {}
+        ready = []
+        for step in self._plan(tasks):
+            if isinstance(step, RejectPage):
+                outcomes[step.task.id] = await outcome_of(self._reject_page(step))
+            elif not step.is_slow or self._flush(step):
+                ready.append(step)
+        outcomes |= await self._move_into_place(ready)
         return [outcomes.get(action.task.id, []) for action in actions]
+
+    def _is_due(self, task: Task) -> bool:
+        is_assigned_here = self._replica.is_assigned_here(task)
+        return publish_plan.is_due(self._postponed.get(task.id), loop_time(), is_assigned_here=is_assigned_here)
 
     async def _claim(self, tasks: list[Task]) -> list[Task]:
         """Return the tasks that this node may publish, after reporting the start of those that are still `queued`.
@@ -141,85 +98,70 @@ class Completion:
         moved = {task.id for task in queued if replica.state.tasks.get(task.id, task).attempt != task.attempt}
         return [task for task in tasks if task.id not in moved]
 
-    def _request(self, task: Task, content: int) -> PublishRequest:
-        """Build the request to publish the task's files. `content` is the `content_hash` to store with them."""
-        download = self._aria2.downloads.get(task.id)
-        name, files = task.spec.out or "", download.files if download else ()
-        # `download.document` counts, too, because a small download can end before its Metalink is recorded in the task.
-        if task.spec.from_rpc and (task.linked_document or (download and download.document)):
-            name = ""  # For aria2 clients, `out` names the torrent or Metalink behind a link, not its content.
-        return PublishRequest(
-            task.id,
-            task.attempt,
-            task.spec.dir,
-            content,
-            name,
-            files,
-            task.spec.checksum,
-            files_hash(task.spec),
-            self._naming(task),
-            # A file that aria2 has not downloaded may be a copy of a private one.
-            is_public=bool(download and task.spec.checksum) and self._is_public(task),
-            digests=download.digests if download else {},
-        )
+    def _plan(self, tasks: list[Task]) -> list[Publish | RejectPage]:
+        folders = folders_of(self._replica.state.members)
+        return [
+            publish_plan.plan(
+                task,
+                self._aria2.downloads.get(task.id),
+                self._replica.folder,
+                folders,
+                may_have_logged_in=self._logins.may_have_opened(task.spec.urls),
+            )
+            for task in tasks
+        ]
 
-    def _is_public(self, task: Task) -> bool:
-        return is_public_request(task.spec) and not self._logins.may_have_opened(task.spec.urls)
+    async def _reject_page(self, step: RejectPage) -> list[Command]:
+        await self._storage.sync(step.request)
+        self._staging.entries[step.task.id] = StagingFolder(None, content_hash=step.request.content_hash)
+        return _keeping_data(step.task, attempt_failed(step.task, WHOLE_PAGE, step.reason))
 
-    def _naming(self, task: Task) -> Naming:
-        """Return the rules for name conflicts, which depend on whether the files stay here or are delivered elsewhere."""
-        folder, folders = self._replica.folder, folders_of(self._replica.state.members)
-        copy = keepers.with_keepers_of_download(task, folder, folders, task.updated_at).copy_in(folder)
-        is_further_copy = copy is not None and copy.job is CopyJob.RULE and bool(task.spec.deliver_to)
-        stays = copy is not None and copy.is_keeper and not is_further_copy
-        return naming_of(task, is_destination=stays, is_temporary=not stays)
-
-    def _page_problem(self, task: Task) -> str:
-        """Return a message if the download seems to be a page that the user doesn't want; empty if it may be published."""
-        download = self._aria2.downloads.get(task.id)
-        return page_message(task, download.page, download.is_index, download.obstacle) if download else ""
-
-    async def _reject_page(self, task: Task) -> list[Command]:
-        """Fail an attempt that has downloaded an unwanted web page, but keep the page in the staging folder.
-
-        The page is marked as the complete download that the task would have with the option `keep-page`. If the user sets
-        that option, the file is published like any other. A new attempt without the option deletes the file.
-        """
-        kept = content_hash(msgspec.structs.replace(task.spec, options=keeping_page(task.spec.options)))
-        await self._storage.sync(self._request(task, kept)._replace(dir=""))
-        self._staging.entries[task.id] = StagingFolder(None, content_hash=kept)
-        return _keeping_data(task, got_web_page(task, self._page_problem(task)))
-
-    def _is_due(self, task: Task) -> bool:
-        """Return whether the task can be published now: not within the pause after a failed try."""
-        postponed = self._postponed.get(task.id)
-        if postponed is None or postponed.due <= loop_time():
-            return True
-        # A new attempt tries at once, because the task shows why it waits only between its attempts.
-        return postponed.is_in_use and self._replica.is_assigned_here(task)
-
-    def _is_ready(self, task: Task) -> bool:
-        """Return whether the task's files can be published without a long wait. If not, start flushing them to disk."""
-        download = self._aria2.downloads.get(task.id)
-        is_small = download is not None and download.total <= SMALL_FILE_BYTES and is_one_file(task.spec)
-        # Even a small download may be slow to publish, because a file that is overwritten may have to be read.
-        if is_small and not self._naming(task).overwrites:
-            return True
+    def _flush(self, step: Publish) -> bool:
+        """Start to flush the files to disk in the background, unless that has begun. Return whether it has ended."""
         # Marking the folder as complete gets it published even if the attempt ends meanwhile.
-        if task.id in self._staging.entries:
-            self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))
-        return self._checks.result(CheckKind.DISK, task, self._request(task, content_hash(task.spec))) is not None
+        if step.task.id in self._staging.entries:
+            self._staging.entries[step.task.id] = StagingFolder(None, content_hash=step.request.content_hash)
+        return self._checks.result(CheckKind.DISK, step.task, step.request) is not None
+
+    async def _move_into_place(self, steps: list[Publish]) -> dict[str, Outcome]:
+        """Publish the files in one batch, and return the outcomes by task id."""
+        for step in steps:
+            if will_seed(step.task):
+                await self._storage.begin_view(step.request)
+        receipts = await self._storage.publish_all([step.request for step in steps])
+        results = [(step.task, receipt) for step, receipt in zip(steps, receipts, strict=True)]
+        outcomes = await self._fail([(task, error) for task, error in results if isinstance(error, Unavailable)])
+        for task, receipt in results:
+            if isinstance(receipt, Receipt):
+                outcomes[task.id] = await outcome_of(self._succeed(task, receipt))
+        return outcomes
+
+    async def _succeed(self, task: Task, receipt: Receipt) -> list[Command]:
+        self._postponed.pop(task.id, None)
+        self._staging.entries[task.id] = StagingFolder(receipt)
+        self._aria2.clear_suspicion(task)
+        log.info("published", task=task.id, files=receipt.result.file_count, bytes=receipt.result.total_bytes)
+        return await self._finish(ReportCompleted(task, receipt))
+
+    async def _fail(self, failures: list[tuple[Task, Unavailable]]) -> dict[str, Outcome]:
+        """Return the outcomes of the tasks whose files could not be published, by task id."""
+        if not failures or self._health.health.faulty or not await self._health.check_folder():
+            # A fault of the node doesn't fail the task: it is published later.
+            return {task.id: error for task, error in failures}
+        removal_errors = await self._aria2.remove_all([task.id for task, _ in failures])
+        self._staging.invalidate()
+        return {
+            task.id: removal_error or self._postpone(task, error.message)
+            for (task, error), removal_error in zip(failures, removal_errors, strict=True)
+        }
 
     def _postpone(self, task: Task, reason: str) -> list[Command]:
         """Schedule another try to publish the task's files, and return the commands that fail the current attempt.
 
         The complete files are kept. The attempt fails so that users see the reason, and so that its slot is free.
         """
-        before = self._postponed.get(task.id)
-        backoff = before.backoff if before else Backoff(FIRST_PAUSE_S, MAX_PAUSE_S)
-        pause = backoff.next_delay()
-        self._postponed[task.id] = Postponed(loop_time() + pause, backoff, Cause.FILE_IN_USE in causes_in(reason))
-        log.warning("not published", task=task.id, reason=to_text(reason), again_in=pause)
+        postponed = self._postponed[task.id] = publish_plan.postpone(self._postponed.get(task.id), reason, loop_time())
+        log.warning("not published", task=task.id, reason=to_text(reason), again_in=postponed.pause)
         if not self._replica.is_assigned_here(task):
             return []
         if cause_of(reason) is Cause.NAME_TAKEN:

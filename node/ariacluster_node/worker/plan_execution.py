@@ -7,18 +7,18 @@ from typing import Any, NamedTuple
 import structlog
 
 from ariacluster.credential_detection import redact_message
+from ariacluster.domain import error_codes
 from ariacluster.domain.causes import shows_torrent
+from ariacluster.domain.error_codes import BAD_OPTION, FILE_SYSTEM_LIMIT, IO_ERROR
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, Unavailable, UnknownOutcome
 from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster.timing import loop_time
 from ariacluster_node.aria2.interface import ForbiddenName
-from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
-from ariacluster_node.state.handlers.failure_handlers import taken_over_from
-from ariacluster_node.state.handlers.file_handlers import files_hash
-from ariacluster_node.state.retry import BAD_OPTION, FILE_SYSTEM_LIMIT, IO_ERROR
+from ariacluster_node.state.queries.same_files import files_hash
+from ariacluster_node.state.queries.verdicts import taken_over_from
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.disk_account import NoRoom
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
@@ -341,7 +341,7 @@ class ActionRunner:
                 return []
             # This node couldn't continue the download either, so a hand-off would be wasted.
             if answer.connection_error:
-                return [attempt_failed(task, retry.NO_CONNECTION, answer.connection_error)]
+                return [attempt_failed(task, error_codes.NO_CONNECTION, answer.connection_error)]
         if self._replica.is_assigned_here(task):
             self._transfers.begin(task)
             self._staging.entries[task.id] = StagingFolder(None)
@@ -377,7 +377,7 @@ class ActionRunner:
             return [HandoffDone(task.id, task.attempt)]
         transfer = self._transfers.states()[task.id]
         if transfer.refusal:
-            return [attempt_failed(task, retry.WRONG_CHECKSUM, transfer.refusal, permanent=True)]
+            return [attempt_failed(task, error_codes.WRONG_CHECKSUM, transfer.refusal, permanent=True)]
         if transfer.succeeded:
             self._staging.entries[task.id] = StagingFolder(None)  # An earlier receipt may have been rejected.
             self._staging.invalidate()  # The next scan finds the complete download, which is then published.
@@ -398,13 +398,13 @@ class ActionRunner:
         task, download = action
         if isinstance(download.refusal, NoRoom):
             return [waits_for_room(task, download.refusal, download.refusal.needed + download.refusal.withheld)]
-        if download.error_code == retry.LOGIN_WITHHELD:
+        if download.error_code == error_codes.LOGIN_WITHHELD:
             return [waits_for_login(task, download)]
         if shows_torrent(download.error_message):
             return [waits_for_torrent_node(task)]
         # After a take-over, the server may merely show this node another version. The first node can tell.
         may_return = bool(taken_over_from(self._replica.state, task, task.updated_at))
-        if download.error_code == retry.FILE_CHANGED and task.id in self._resumed and not may_return:
+        if download.error_code == error_codes.FILE_CHANGED and task.id in self._resumed and not may_return:
             # The file has changed at the server, so the task starts over in a new attempt. That also stops the clients and
             # nodes that are reading the old version while it downloads.
             log.warning("file changed at origin", task=task.id)

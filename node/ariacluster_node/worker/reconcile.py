@@ -11,8 +11,8 @@ from typing import NamedTuple
 import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE, start_options
+from ariacluster.domain.error_codes import FILE_EXISTS
 from ariacluster.domain.errors import TaskGuard
-from ariacluster.domain.name_conflicts import FILE_EXISTS
 from ariacluster.domain.task import DOWNLOADED, Result, Task, TaskState
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster_node.aria2.interface import Download, FetchedDocument

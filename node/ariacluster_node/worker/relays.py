@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import is_trusted
-from ariacluster.domain import task_validation
+from ariacluster.domain import error_codes, task_validation
 from ariacluster.domain.errors import Conflict, InvalidInput, NotReady, Unavailable
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.member import Member
@@ -26,7 +26,7 @@ from ariacluster_node.gateway.relay import FileRequest, RelayRequest, open_range
 from ariacluster_node.gateway.small_files import fetch_file, may_be_small
 from ariacluster_node.gateway.uplinks import Body, Relays
 from ariacluster_node.scheduler.relay_choice import choose_relays, idle_nodes, may_relay
-from ariacluster_node.state import retry, trust
+from ariacluster_node.state import trust
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -36,7 +36,12 @@ from ariacluster_node.worker.usage_meter import UsageMeter
 CHECK_INTERVAL_S = 0.1
 """Seconds between two checks whether this node may still relay for a request in progress."""
 
-_OTHER_CONTENT = (retry.RANGE_MISMATCH, retry.WRONG_SIZE, retry.WRONG_CHECKSUM, retry.WHOLE_PAGE)
+_OTHER_CONTENT = (
+    error_codes.RANGE_MISMATCH,
+    error_codes.WRONG_SIZE,
+    error_codes.WRONG_CHECKSUM,
+    error_codes.WHOLE_PAGE,
+)
 """Error codes that mean that the server has sent this node something other than the wanted file."""
 
 Write = Callable[[bytes], Awaitable[None]]

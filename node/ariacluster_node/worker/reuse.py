@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from ariacluster.domain import aria2_options
 from ariacluster.domain.checksums import identifies_content
+from ariacluster.domain.documents.file_selection import selected_numbers
 from ariacluster.domain.documents.torrent import read_torrent
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Task, may_run
@@ -32,8 +32,8 @@ from ariacluster_node.files.link_check import Choice, LinkCheck, name_without_se
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.commands import Move, RecordIncident, Withdraw
 from ariacluster_node.state.file_locations import folders_of, is_wanted_in, senders_of
-from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.origin_servers import origins_of
+from ariacluster_node.state.queries.same_files import files_hash
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.checked_files import read_in_thread

@@ -13,6 +13,7 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain import task_validation
+from ariacluster.domain.error_codes import BAD_OPTION
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task, may_run
@@ -28,7 +29,6 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.origin_servers import origins_of
-from ariacluster_node.state.retry import BAD_OPTION
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.storage.interface import Arriving

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from ariacluster_node.logins.remembered import TRIAL_VALID_S
+from ariacluster_node.gateway.auth.interface import TRIAL_VALID_S
 from tests.integration.files.steps import add, ask, completed, task_when
 from tests.support import locked, nodes
 from tests.support.folders import files_in

@@ -18,7 +18,7 @@ from ariacluster.domain.documents.metalink import MAX_FILES, V4
 from ariacluster.domain.file_names import MAX_PATH_DEPTH
 from ariacluster_node.aria2.process import MAX_MEMORY_BYTES
 from ariacluster_node.storage.safe_paths import remove
-from ariacluster_node.worker.completion import SMALL_FILE_BYTES
+from ariacluster_node.worker.publish_plan import SMALL_FILE_BYTES
 from tests.integration.downloads.test_files import fetch
 from tests.integration.files.steps import stored_on
 from tests.support import faulty_node, nodes

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass, field
 
+from ariacluster.domain.error_codes import CANNOT_RESUME, NO_CONNECTION
 from ariacluster_node.gateway.errors import GatewayError, host_error, status_error
-from ariacluster_node.state.retry import CANNOT_RESUME, NO_CONNECTION
 
 
 @dataclass

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
+from ariacluster.domain.error_codes import CANNOT_RESUME
 from ariacluster.domain.task import TaskState
-from ariacluster_node.state.retry import CANNOT_RESUME
 from tests.support.seeds import FIXED_SEEDS
 
 from .rounds import DOWNLOADS, Round

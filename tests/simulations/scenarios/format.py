@@ -5,6 +5,7 @@ import re
 import shlex
 from collections.abc import Collection, Iterator
 
+from ariacluster.domain.error_codes import NO_CONNECTION
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import to_text
 from ariacluster.units import format_size, format_wait
@@ -13,7 +14,6 @@ from ariacluster_node.gateway.errors import host_error, status_error
 from ariacluster_node.gateway.origin_session import name_of_server
 from ariacluster_node.state.cluster_state import Change
 from ariacluster_node.state.commands import Refusal
-from ariacluster_node.state.retry import NO_CONNECTION
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,

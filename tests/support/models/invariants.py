@@ -72,8 +72,9 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.file_locations import MIN_FOLLOWED_BYTES
-from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS, TAKEOVER_WINDOW_MS
+from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import Hold, hash_links
+from ariacluster_node.state.queries.verdicts import TAKEOVER_WINDOW_MS
 from ariacluster_node.state.retry import connection_failure
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from tests.support.models import copy_rules

@@ -17,6 +17,7 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
+from ariacluster.domain.error_codes import DISK_FULL
 from ariacluster.domain.errors import InvalidInput, StartFailed, Unavailable
 from ariacluster.messages import to_text
 from ariacluster_node.aria2 import process as process_module
@@ -29,7 +30,6 @@ from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.aria2.status import list_entries
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.state.retry import DISK_FULL
 from ariacluster_node.storage.partial_downloads import BACKUP_PREFIX, read_lengths, restore_control_files
 from tests.integration.files.steps import mounted
 from tests.support.aria2_programs import INSTALLED, PACKAGED, SYSTEM_PATH

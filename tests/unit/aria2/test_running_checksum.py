@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.error_codes import IO_ERROR, WRONG_CHECKSUM
 from ariacluster_node.aria2.running_checksum import STEP_BYTES, RunningChecksum
 from ariacluster_node.aria2.status import Entry
-from ariacluster_node.state.retry import IO_ERROR, WRONG_CHECKSUM
 from tests.support.waiting import until
 
 RIGHT = b"0123456789" * 100

@@ -5,7 +5,7 @@ from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.clock import CONFIRMATION_S, ClusterClock
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, Drain, Fail, Proposal, Start, Submit
-from ariacluster_node.state.handlers.cluster_handlers import check_deadlines
+from ariacluster_node.state.queries.deadlines import check_deadlines
 from ariacluster_node.state.state_machine import apply
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode

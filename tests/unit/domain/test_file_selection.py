@@ -2,8 +2,7 @@
 
 import pytest
 
-from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_selection import (
+from ariacluster.domain.documents.file_selection import (
     MAX_FILE_NUMBER,
     METALINK_FILTERS,
     exclude_padding,
@@ -12,6 +11,7 @@ from ariacluster.domain.file_selection import (
     same_selection,
     selected_size,
 )
+from ariacluster.domain.errors import InvalidInput
 
 LENGTHS = (1, 20, 300, 4000)
 

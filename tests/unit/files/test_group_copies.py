@@ -1,8 +1,8 @@
 """The leader's plan for a group: it chooses further keepers, and has the group downloaded again if its files are lost."""
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.task import Checkpoint, CopyState, FailureKind, TaskState
 from ariacluster_node.state import commands as c
-from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Proposal
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.group_cluster import GroupCluster, settled, sync
@@ -89,7 +89,9 @@ def test_pause_for_a_busy_server_grows_only_while_no_files_arrive() -> None:
     cluster, counts = GroupCluster(), []
     for attempt, fetched in enumerate((1, 2, 2, 2, 3), 1):
         cluster.apply(c.Assign("t", attempt, "a", ""))
-        busy = c.Fail("t", attempt, FailureKind.THROTTLED, retry.OVERLOADED, "busy", 0, fetched=fetched, retry_after=1)
+        busy = c.Fail(
+            "t", attempt, FailureKind.THROTTLED, error_codes.OVERLOADED, "busy", 0, fetched=fetched, retry_after=1
+        )
         apply(cluster.state, Proposal(id=f"busy {attempt}", at=60_000 * attempt, node="a", commands=(busy,)))
         counts += [hold.consecutive_failures for hold in cluster.state.holds.values()]
     assert counts == [1, 1, 2, 3, 1]

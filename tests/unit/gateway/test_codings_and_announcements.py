@@ -10,11 +10,11 @@ from typing import Any
 import brotli
 import pytest
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.listing import Entry
 from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES, OriginNetwork
 from ariacluster_node.gateway.content.codings import Decoder
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.state import retry
 from tests.support.servers.scripted import Response, scripted
 from tests.unit.gateway.test_origin_session import session
 from tests.unit.gateway.test_small_files import open_client
@@ -160,7 +160,7 @@ async def test_mirror_cannot_vouch_for_itself(
 ) -> None:
     with pytest.raises(GatewayError) as caught:
         await fetch(network, Response(headers=first), Response(200, last, WRONG))
-    assert caught.value.code == retry.WRONG_CHECKSUM
+    assert caught.value.code == error_codes.WRONG_CHECKSUM
 
 
 async def test_checksum_of_something_else_is_ignored(network: OriginNetwork) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.url_parser import split
 from ariacluster.host.sockets import HAS_WAKE_THRESHOLD
 from ariacluster.messages import to_text
@@ -17,7 +18,6 @@ from ariacluster_node.gateway import lenient_http
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.proxies import ProxySettings
-from ariacluster_node.state import retry
 from ariacluster_node.system import tcp
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.proxies import proxying, relay
@@ -161,7 +161,11 @@ async def test_socks_proxy_gets_a_checked_address(secure: str, tmp_path: Path, s
             look_up, proxies=ProxySettings(f"{scheme}://{proxy.address}"), ca_file=tmp_path / "ca.pem"
         )
         assert await fetch(network, f"https://files.test:{port}/") == b"file"
-        codes = {"own": retry.INTERCEPTED, "unknown": retry.UNKNOWN_HOST, "other": retry.UNTRUSTED_CERTIFICATE}
+        codes = {
+            "own": error_codes.INTERCEPTED,
+            "unknown": error_codes.UNKNOWN_HOST,
+            "other": error_codes.UNTRUSTED_CERTIFICATE,
+        }
         for name, code in codes.items():
             with pytest.raises(GatewayError) as caught:
                 await fetch(network, f"https://{name}.test:{port}/")

@@ -6,10 +6,10 @@ import ssl
 import aiohttp
 import pytest
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.task import FailureKind
 from ariacluster.messages import to_text
 from ariacluster_node.gateway.errors import GIVE_UP, TRY_AGAIN, status_error, translate, unreachable_error
-from ariacluster_node.state import retry
 
 ORIGIN, LINK = FailureKind.ORIGIN, FailureKind.LINK
 THROTTLED, UNREACHABLE = FailureKind.THROTTLED, FailureKind.UNREACHABLE
@@ -35,7 +35,7 @@ THROTTLED, UNREACHABLE = FailureKind.THROTTLED, FailureKind.UNREACHABLE
 def test_status_has_aria2s_code_and_a_kind(status: int, code: int, kind: FailureKind) -> None:
     error = status_error(status, "one.example", 0)
     assert (error.code, error.kind, error.status) == (code, kind, status)
-    assert kind is LINK or retry.MEANINGS[code].retryable
+    assert kind is LINK or error_codes.MEANINGS[code].retryable
     assert "one.example" in to_text(error.message) and str(status) in to_text(error.message)
 
 
@@ -51,12 +51,12 @@ def test_status_that_is_no_error_does_not_reach_aria2() -> None:
 @pytest.mark.parametrize(
     ("error", "code", "kind", "status"),
     [
-        (ssl.SSLError(), retry.TLS_MISMATCH, FailureKind.UNREACHABLE, GIVE_UP),
-        (ssl.SSLCertVerificationError(), retry.UNTRUSTED_CERTIFICATE, FailureKind.UNREACHABLE, GIVE_UP),
-        (ConnectionResetError(), retry.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
-        (aiohttp.ServerDisconnectedError("secret"), retry.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
-        (aiohttp.SocketTimeoutError("secret"), retry.TIMEOUT, ORIGIN, TRY_AGAIN),
-        (aiohttp.InvalidURL("http://one.example/?secret"), retry.BAD_RESPONSE, ORIGIN, GIVE_UP),
+        (ssl.SSLError(), error_codes.TLS_MISMATCH, FailureKind.UNREACHABLE, GIVE_UP),
+        (ssl.SSLCertVerificationError(), error_codes.UNTRUSTED_CERTIFICATE, FailureKind.UNREACHABLE, GIVE_UP),
+        (ConnectionResetError(), error_codes.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
+        (aiohttp.ServerDisconnectedError("secret"), error_codes.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
+        (aiohttp.SocketTimeoutError("secret"), error_codes.TIMEOUT, ORIGIN, TRY_AGAIN),
+        (aiohttp.InvalidURL("http://one.example/?secret"), error_codes.BAD_RESPONSE, ORIGIN, GIVE_UP),
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else None,
 )
@@ -71,5 +71,5 @@ def test_connection_error_has_a_code_and_no_secret(error: Exception, code: int, 
 )
 def test_server_without_a_connection_is_unreachable(error: Exception) -> None:
     typed = unreachable_error(error, "one.example", None)
-    assert (typed.code, typed.kind, typed.status) == (retry.NO_CONNECTION, UNREACHABLE, GIVE_UP)
+    assert (typed.code, typed.kind, typed.status) == (error_codes.NO_CONNECTION, UNREACHABLE, GIVE_UP)
     assert "one.example" in to_text(typed.message) and "secret" not in typed.message

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from ariacluster.domain.error_codes import FTP_REFUSED, LOGIN_FAILED, NEEDS_FTPS, NOT_FOUND, OVERLOADED
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
-from ariacluster_node.state.retry import FTP_REFUSED, LOGIN_FAILED, NEEDS_FTPS, NOT_FOUND, OVERLOADED
 
 
 def reply_of(text: str) -> FtpReply:

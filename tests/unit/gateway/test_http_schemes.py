@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
+from ariacluster.domain import error_codes
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.state import retry
 from tests.support.servers.scripted import Request, Response, Server, redirect, scripted
 from tests.unit.gateway.test_origin_session import basic, fetch, session
 
@@ -55,7 +55,7 @@ async def test_busy_server_gets_no_password(network: OriginNetwork) -> None:
     async with scripted(lambda _: Response(503)) as server:
         with pytest.raises(GatewayError) as caught:
             await fetch(network, server.url, **LOGIN)
-    assert (caught.value.code, has_got_password(server)) == (retry.OVERLOADED, False)
+    assert (caught.value.code, has_got_password(server)) == (error_codes.OVERLOADED, False)
 
 
 async def test_server_cannot_go_back_to_basic(network: OriginNetwork) -> None:

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
+from ariacluster.domain import error_codes
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.lenient_http import _ResponseFilter
 from ariacluster_node.gateway.origin_session import MAX_REDIRECTS, OriginSession
 from ariacluster_node.gateway.resolver import Resolver
-from ariacluster_node.state import retry
 from tests.support.fakes.clock import FakeClock
 from tests.support.servers.scripted import Response, listening, redirect, scripted
 from tests.support.waiting import guard, until
@@ -114,7 +114,7 @@ async def test_invalid_redirect_needs_a_new_link(network: OriginNetwork, locatio
             await fetch(network, f"{server.url}/x")
     assert (type(raised.value), raised.value.code, len(server.requests)) == (
         GatewayError,
-        retry.REDIRECT_LOOP,
+        error_codes.REDIRECT_LOOP,
         requests,
     )
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from ariacluster.domain import error_codes
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.error_pages import is_playlist, is_portal
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.state import retry
 from tests.support.servers.scripted import Request, Response, redirect, scripted
 from tests.unit.gateway.test_login_pages import ARTICLE, BUTTON, PASSWORD, page
 from tests.unit.gateway.test_origin_session import fetch
@@ -61,7 +61,7 @@ async def test_portal_counts_as_an_unreachable_server(network: OriginNetwork, st
     async with scripted(lambda request: redirect("/a") if "redirected" in request.path else portal) as server:
         with pytest.raises(GatewayError) as caught:
             await fetch(network, server.url + path)
-    assert caught.value.code == retry.INTERCEPTED
+    assert caught.value.code == error_codes.INTERCEPTED
 
 
 @pytest.mark.parametrize("home_status", [200, 404])
@@ -89,7 +89,7 @@ async def test_portal_that_redirects_every_request_is_told(network: OriginNetwor
     ):
         with pytest.raises(GatewayError) as caught:
             await fetch(network, f"{server.url}/a.iso")
-    assert caught.value.code == retry.INTERCEPTED
+    assert caught.value.code == error_codes.INTERCEPTED
 
 
 async def test_terms_of_another_site_are_a_portal_unless_the_site_has_moved(network: OriginNetwork) -> None:
@@ -99,7 +99,7 @@ async def test_terms_of_another_site_are_a_portal_unless_the_site_has_moved(netw
         async with scripted(lambda _: redirect(f"{other.url}/terms")) as intercepted:
             with pytest.raises(GatewayError) as caught:
                 await fetch(network, f"{intercepted.url}/p.html")
-    assert caught.value.code == retry.INTERCEPTED
+    assert caught.value.code == error_codes.INTERCEPTED
 
 
 async def test_last_page_of_a_portal_is_not_taken_for_the_file(network: OriginNetwork) -> None:

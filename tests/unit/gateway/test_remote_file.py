@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
+from ariacluster.domain.error_codes import CANNOT_RESUME, RANGE_MISMATCH
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.remote_file import ByteRange, RemoteFile
 from ariacluster_node.gateway.version_record import VersionRecord
-from ariacluster_node.state.retry import CANNOT_RESUME, RANGE_MISMATCH
 from tests.support.servers.scripted import file, scripted
 from tests.unit.gateway.test_origin_session import session
 from tests.unit.gateway.test_response_headers import parsed

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task_spec import TaskSpec
@@ -21,7 +22,6 @@ from ariacluster_node.gateway.relay import FileRequest, RelayRequest
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.small_files import ConnectionLimit, HttpSmallFiles
 from ariacluster_node.gateway.uplinks import UplinkBalancer
-from ariacluster_node.state import retry
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.concurrency import Throttle
 from tests.support.servers.scripted import Request, Response, chunked, redirect, scripted
@@ -96,18 +96,18 @@ async def test_file_that_fits_its_entry_is_returned(
 @pytest.mark.parametrize(
     ("response", "fields", "code"),
     [
-        (Response(body=BODY), {"size": 5}, retry.WRONG_SIZE),
-        (Response(body=LARGE), {"size": 5}, retry.WRONG_SIZE),
-        (chunked(BODY), {"size": 5}, retry.WRONG_CHECKSUM),
-        (Response(body=BODY[::-1]), {"checksum": SHA256}, retry.WRONG_CHECKSUM),
-        (Response(body=BODY[::-1]), {"size": len(BODY), "checksum": BLOB}, retry.WRONG_CHECKSUM),
-        (Response(headers=DIGEST, body=BODY[::-1]), {}, retry.WRONG_CHECKSUM),
-        (Response(body=BODY), {"checksum": "unknown=00"}, retry.BAD_OPTION),
-        (Response(body=BODY, cut=1500), {}, retry.UNKNOWN_ERROR),
-        (Response(headers=GZIP, body=PACKED[:-20]), {}, retry.UNKNOWN_ERROR),
-        (PAGE, {}, retry.WHOLE_PAGE),
-        (Response(404), {}, retry.NOT_FOUND),
-        (Response(503), {}, retry.OVERLOADED),
+        (Response(body=BODY), {"size": 5}, error_codes.WRONG_SIZE),
+        (Response(body=LARGE), {"size": 5}, error_codes.WRONG_SIZE),
+        (chunked(BODY), {"size": 5}, error_codes.WRONG_CHECKSUM),
+        (Response(body=BODY[::-1]), {"checksum": SHA256}, error_codes.WRONG_CHECKSUM),
+        (Response(body=BODY[::-1]), {"size": len(BODY), "checksum": BLOB}, error_codes.WRONG_CHECKSUM),
+        (Response(headers=DIGEST, body=BODY[::-1]), {}, error_codes.WRONG_CHECKSUM),
+        (Response(body=BODY), {"checksum": "unknown=00"}, error_codes.BAD_OPTION),
+        (Response(body=BODY, cut=1500), {}, error_codes.UNKNOWN_ERROR),
+        (Response(headers=GZIP, body=PACKED[:-20]), {}, error_codes.UNKNOWN_ERROR),
+        (PAGE, {}, error_codes.WHOLE_PAGE),
+        (Response(404), {}, error_codes.NOT_FOUND),
+        (Response(503), {}, error_codes.OVERLOADED),
     ],
 )
 async def test_wrong_response_fails_after_one_request(
@@ -176,7 +176,7 @@ async def test_server_on_this_machine_is_refused() -> None:
     with pytest.raises(GatewayError) as caught:
         await fetch_one(network, Response(body=BODY))
     await network.close()
-    assert caught.value.code == retry.LOCAL_SERVER
+    assert caught.value.code == error_codes.LOCAL_SERVER
 
 
 # -- connections -----------------------------------------------------------------------------------------------------

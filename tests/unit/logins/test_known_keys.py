@@ -21,6 +21,7 @@ from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.handlers import server_key_handlers
 from ariacluster_node.state.handlers.open_cluster_replay import review_hash
 from ariacluster_node.state.merge_rules import export_commands, restrict_import
+from ariacluster_node.state.queries import server_keys
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.cli import Run
 from tests.support.fakes.served_site import ServedApi, ServedSite
@@ -72,7 +73,7 @@ def test_locking_an_open_cluster_keeps_only_the_keys_that_an_owner_has_met() -> 
 
 
 def test_strangers_of_an_open_cluster_leave_room_for_owners(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_key_handlers, "MAX_FOR_STRANGERS", 1)
+    monkeypatch.setattr(server_keys, "MAX_FOR_STRANGERS", 1)
     cluster = CopyCluster("ab")
     cluster.apply(*(c.LearnServerKeys(server, ServerKeys((OLD,), is_anonymous=True)) for server in "xy"))
     cluster.apply(c.LearnServerKeys("z", ServerKeys((OLD,))))
@@ -80,7 +81,7 @@ def test_strangers_of_an_open_cluster_leave_room_for_owners(monkeypatch: pytest.
 
 
 async def test_flood_of_servers_pushes_no_key_out(cluster: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_key_handlers, "MAX_LEARNED", 2)
+    monkeypatch.setattr(server_keys, "MAX_LEARNED", 2)
     node = cluster.leader()
     assert not await is_refused(node, OLD)
     assert [await is_refused(node, OLD, f"sftp://{server}:22") for server in "xy"] == [False, True]

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.causes import Cause, causes_in
+from ariacluster.domain.error_codes import LOGIN_FAILED
 from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.settings import ClusterSettings, RememberedLogin
@@ -26,7 +27,6 @@ from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import Assign, Fail, ImportCluster, RecordSyncCheck, RefuseLogin, SetLock, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.retry import LOGIN_FAILED
 from ariacluster_node.tasks.listings import file_spec
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.served_site import ServedApi

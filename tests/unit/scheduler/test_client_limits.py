@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Checkpoint, Copy, TaskState
 from ariacluster.domain.task_spec import Priority, TaskSpec
@@ -11,7 +12,6 @@ from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.stalled_downloads import StallTracker
 from ariacluster_node.extras.aria2_rpc.errors import error_fields
-from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Fail, Move, Proposal, Release, SetCheckpoint, Start, Submit, UpdateSettings
 from ariacluster_node.state.state_machine import apply
@@ -35,12 +35,12 @@ def fail_for(state: ClusterState, seconds: int, code: int, *, step: int = 0, tex
         settle(state, CREW, at)
         for task in [state.tasks[task_id] for task_id in assigned(state)]:
             failure = Fail(
-                task.id, task.attempt, retry.MEANINGS[code].kind, code, text, 0.5, fetched=step * task.attempt
+                task.id, task.attempt, error_codes.MEANINGS[code].kind, code, text, 0.5, fetched=step * task.attempt
             )
             commit(state, failure, at=at)
 
 
-@pytest.mark.parametrize("code", [retry.NO_CONNECTION, retry.OVERLOADED])
+@pytest.mark.parametrize("code", [error_codes.NO_CONNECTION, error_codes.OVERLOADED])
 def test_links_of_clients_fail_while_others_wait_for_the_server(code: int) -> None:
     state = state_with(*[PLAIN] * 9, from_client(max_tries="0"), *map(from_client, range(40)))
     fail_for(state, 40, code)
@@ -51,7 +51,7 @@ def test_links_of_clients_fail_while_others_wait_for_the_server(code: int) -> No
 
 def test_tries_go_to_nodes_that_may_reach_the_server() -> None:
     state = state_with(from_client(max_tries="3"))
-    fail_for(state, 10, retry.NO_CONNECTION)
+    fail_for(state, 10, error_codes.NO_CONNECTION)
     assert {failure.node for failure in state.tasks["t0"].failures} == {"a", "b", "c"}
 
 
@@ -59,7 +59,7 @@ def test_progress_and_lost_nodes_use_no_try() -> None:
     state = state_with(from_client(max_tries="1"))
     settle(state, CREW)
     commit(state, Release("t0", 1, "Lost."))
-    fail_for(state, 10, retry.TIMEOUT, step=100)
+    fail_for(state, 10, error_codes.TIMEOUT, step=100)
     assert error_fields(state.tasks["t0"]) == {"errorMessage": "Timeout. Failed."}
 
 
@@ -68,13 +68,13 @@ def test_download_with_bytes_waits_unless_max_tries_is_set() -> None:
     settle(state, CREW)
     for task in list(state.tasks.values()):
         commit(state, Start(task.id, 1), SetCheckpoint(task.id, task.node or "", Checkpoint(9)))
-    fail_for(state, 200, retry.NO_CONNECTION)
+    fail_for(state, 200, error_codes.NO_CONNECTION)
     assert [task.state for task in state.tasks.values()] == [TaskState.PENDING, TaskState.FAILED]
 
 
 def test_dead_torrent_fails_after_one_stop_timeout() -> None:
     state = state_with(from_client(1, bt_stop_timeout="9"), from_client(2))
-    fail_for(state, 1, retry.UNFINISHED)
+    fail_for(state, 1, error_codes.UNFINISHED)
     assert [error_fields(task).get("errorCode") for task in state.tasks.values()] == ["7", None]
 
 
@@ -86,7 +86,7 @@ def test_stuck_delivery_shows_its_reason_without_a_code() -> None:
 
 def test_retry_wait_is_the_pause_between_tries() -> None:
     state = state_with(from_client(max_tries="3", retry_wait="7"))
-    fail_for(state, 20, retry.OVERLOADED)
+    fail_for(state, 20, error_codes.OVERLOADED)
     assert [failure.at for failure in state.tasks["t0"].failures] == [1000, 8000, 15_000]
 
 
@@ -95,13 +95,13 @@ def test_retry_wait_is_the_pause_between_tries() -> None:
 )
 def test_server_is_held_after_429_or_several_links(links: int, status: str, started: list[str]) -> None:
     state = state_with(*map(from_client, range(links)))
-    fail_for(state, 1, retry.OVERLOADED, text=message("failure.status", status=status))
+    fail_for(state, 1, error_codes.OVERLOADED, text=message("failure.status", status=status))
     commit(state, Submit("plain", PLAIN), Submit("client", from_client()))
     settle(state, CREW, 1001)
     assert assigned(state) == started
 
 
-@pytest.mark.parametrize("code", retry.MEANINGS)
+@pytest.mark.parametrize("code", error_codes.MEANINGS)
 def test_clients_get_only_codes_of_aria2(code: int) -> None:
     state = state_with(from_client(max_tries="1"))
     fail_for(state, 1, code)

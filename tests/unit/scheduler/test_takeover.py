@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Failure, FailureKind, TaskState
 from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.scheduler.decisions import decide
-from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Fail, MarkLost, Release, Start, UseSpare
 
@@ -145,18 +145,25 @@ def taken_over() -> ClusterState:
 
 
 def refusal(code: int) -> Fail:
-    return Fail("t0", 2, code=code, message="failure.unknown", kind=retry.MEANINGS[code].kind, jitter=0.5)
+    return Fail("t0", 2, code=code, message="failure.unknown", kind=error_codes.MEANINGS[code].kind, jitter=0.5)
 
 
 @pytest.mark.parametrize(
-    "code", [retry.LOGIN_FAILED, retry.NO_CONNECTION, retry.OVERLOADED, retry.TIMEOUT, retry.FILE_CHANGED]
+    "code",
+    [
+        error_codes.LOGIN_FAILED,
+        error_codes.NO_CONNECTION,
+        error_codes.OVERLOADED,
+        error_codes.TIMEOUT,
+        error_codes.FILE_CHANGED,
+    ],
 )
 def test_download_returns_to_its_node_and_data_if_the_server_fails_the_successor(code: int) -> None:
     state = taken_over()
     commit(state, Start("t0", 2, GB), refusal(code))
     task = state.tasks["t0"]
     assert (task.state, task.data_node, task.failed_attempts) == (TaskState.PENDING, "b", 0)
-    assert task.spare_nodes == (() if code == retry.FILE_CHANGED else ("a",))
+    assert task.spare_nodes == (() if code == error_codes.FILE_CHANGED else ("a",))
     later = task.not_before + 1
     assert decide(state, [view(ANN), view(CAT), offline(OLD, silent_for=10.0)], later, node_timeout=20) == []
     laptop = view(replace(BOB, machine="laptop"))
@@ -167,5 +174,5 @@ def test_download_returns_to_its_node_and_data_if_the_server_fails_the_successor
 
 def test_refusal_is_final_once_the_first_node_is_lost() -> None:
     state = taken_over()
-    commit(state, MarkLost("b", 1), refusal(retry.LOGIN_FAILED))
+    commit(state, MarkLost("b", 1), refusal(error_codes.LOGIN_FAILED))
     assert state.tasks["t0"].state is TaskState.FAILED

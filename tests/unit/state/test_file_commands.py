@@ -28,7 +28,7 @@ from ariacluster_node.state.commands import (
     Verify,
     WantCopy,
 )
-from ariacluster_node.state.handlers.file_handlers import MAX_LOST_FILES
+from ariacluster_node.state.commands.file_commands import MAX_LOST_FILES
 from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import Receipt

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import CopyJob, CopyState, FailureKind, TaskState
 from ariacluster_node.state import commands as c
-from ariacluster_node.state.handlers.file_handlers import files_hash
 from ariacluster_node.state.merge_rules import resolve_conflict
+from ariacluster_node.state.queries.same_files import files_hash
 from tests.support.models.group_cluster import GROUP, GroupCluster, completion, edit, listed, settled, sync
 
 MOVE_TO_B = c.WantCopy("t", "b", CopyJob.USER, replaces="a")

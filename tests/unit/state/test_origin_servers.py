@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ariacluster.domain import url_parser
 from ariacluster.domain.task_spec import TaskSpec
-from ariacluster_node.state import origin_servers
 from ariacluster_node.state.origin_servers import DEFAULT_CONNECTIONS, origins_of, wanted_connections
 
 NEVER = re.compile(r"(?!)")
@@ -43,12 +43,12 @@ def test_origins_of(urls: tuple[str, ...], origins: tuple[str, ...]) -> None:
 )
 def test_fast_path_gives_the_same_origins(url: str) -> None:
     try:
-        with patch.object(origin_servers, "_PLAIN", NEVER):
-            text = origin_servers.origin_of(url)
+        with patch.object(url_parser, "_PLAIN", NEVER):
+            text = url_parser.origin_of(url)
     except ValueError:
-        assert not origin_servers._PLAIN.match(url)
+        assert not url_parser._PLAIN.match(url)
     else:
-        assert origin_servers.origin_of(url) == text
+        assert url_parser.origin_of(url) == text
 
 
 @pytest.mark.parametrize(

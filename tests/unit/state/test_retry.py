@@ -6,24 +6,20 @@ import math
 import msgspec
 import pytest
 
+from ariacluster.domain.error_codes import CANNOT_RESUME, MAX_RETRY_AFTER_MS, MEANINGS, UNKNOWN, meaning_of
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster_node.state.retry import (
-    CANNOT_RESUME,
     CRASH_WINDOW_MS,
     MAX_OUTAGE_MS,
-    MAX_RETRY_AFTER_MS,
-    MEANINGS,
     MIN_DELAY_MS,
     MIN_PROGRESS,
-    UNKNOWN,
     GiveUp,
     RetryAt,
     backoff,
     counts_as_attempt,
-    meaning_of,
     next_attempt,
 )
 from ariacluster_node.state.retry import since as trouble_since

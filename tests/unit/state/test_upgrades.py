@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from ariacluster.domain.settings import ClusterSettings, settings_hash
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.state.commands import Assign, Command, Fail, Release, Start, Submit
-from ariacluster_node.state.handlers import failure_handlers
+from ariacluster_node.state.queries import verdicts
 from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.models.group_cluster import GROUP, settled, sync
 
@@ -22,7 +22,7 @@ async def test_failure_is_applied_without_the_retry_rules(end: Command, monkeypa
     await site.commit(Submit(TASK, SPEC), Assign(TASK, 1, proposer.me.id, ""), Start(TASK, 1))
     site.consensus.cut(upgraded.me.id)
     await site.commit(end)
-    monkeypatch.delattr(failure_handlers, "retry")
+    monkeypatch.delattr(verdicts, "retry")
     site.consensus.heal(upgraded.me.id)
     await site.settled()
     expected, state = proposer.replica.state, upgraded.replica.state

@@ -6,6 +6,15 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from ariacluster.domain.error_codes import (
+    INTERCEPTED,
+    LOGIN_FAILED,
+    NO_CONNECTION,
+    NOT_FOUND,
+    UNKNOWN_ERROR,
+    UNKNOWN_HOST,
+    UNTRUSTED_CERTIFICATE,
+)
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyJob, CopyState, FailureKind, FileEntry, Result, Task, TaskState, Trouble
 from ariacluster.domain.task_spec import TaskSpec
@@ -31,16 +40,7 @@ from ariacluster_node.state.commands import (
     WantCopy,
 )
 from ariacluster_node.state.file_locations import copy_hash
-from ariacluster_node.state.retry import (
-    INTERCEPTED,
-    LOGIN_FAILED,
-    MAX_UNREACHABLE_MS,
-    NO_CONNECTION,
-    NOT_FOUND,
-    UNKNOWN_ERROR,
-    UNKNOWN_HOST,
-    UNTRUSTED_CERTIFICATE,
-)
+from ariacluster_node.state.retry import MAX_UNREACHABLE_MS
 from ariacluster_node.tasks import attention_index
 from ariacluster_node.tasks.attention_index import AttentionIndex
 from tests.support.fakes.site import ROOM, FakeSite

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from ariacluster.domain.error_codes import NO_CONNECTION
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.task import FailureKind
@@ -25,7 +26,6 @@ from ariacluster_node.state.commands import (
     Submit,
     Unregister,
 )
-from ariacluster_node.state.retry import NO_CONNECTION
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.interface import BLOCK_BYTES
 from ariacluster_node.worker import handoff, health, incoming_transfers

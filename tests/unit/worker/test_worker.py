@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.errors import AriaClusterError, NoLeader, Unavailable
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.name_conflicts import Naming
@@ -19,7 +20,7 @@ from ariacluster_node.aria2 import crash_isolation
 from ariacluster_node.aria2.interface import Aria2Limits, Download, ForbiddenName, Job
 from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
-from ariacluster_node.state import retry, snapshot
+from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -45,7 +46,7 @@ from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, MAX_MESSAGE_CHAR
 from ariacluster_node.storage.download_folder import unavailable
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.worker import completion, health, staging_index
+from ariacluster_node.worker import health, publish_plan, staging_index
 from ariacluster_node.worker import worker as worker_module
 from ariacluster_node.worker.attempt_results import aria2_crashed
 from tests.support.control_file import control_file
@@ -861,7 +862,7 @@ async def test_partial_file_of_another_version_is_dropped_without_a_failure(site
     async with working(node):
         await resumed(site, node, 10)
         await until(lambda: A in node.downloader.jobs and node.status_of(A)() == "downloading")
-        node.downloader.fail(A, retry.FILE_CHANGED)
+        node.downloader.fail(A, error_codes.FILE_CHANGED)
         await until(lambda: node.status_of(A)() == "pending" and A not in node.storage.staging)
     assert (node.task(A).failures, node.task(A).not_before) == ((), 0)
 
@@ -922,7 +923,7 @@ async def test_retry_after_of_server_is_reported(site: FakeSite, not_before: int
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.downloader.fail(A, retry.OVERLOADED, retry_after=not_before)
+        node.downloader.fail(A, error_codes.OVERLOADED, retry_after=not_before)
         await until(lambda: node.status_of(A)() == "pending")
     assert node.task(A).not_before == site.clock.now() + not_before
     assert node.task(A).failed_attempts == 0
@@ -1164,7 +1165,7 @@ async def test_downloads_that_end_together_are_reported_together(
 
 
 async def test_large_file_is_flushed_in_background(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "SMALL_FILE_BYTES", 4)
+    monkeypatch.setattr(publish_plan, "SMALL_FILE_BYTES", 4)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node, A)
@@ -1183,7 +1184,7 @@ async def test_large_file_is_flushed_in_background(site: FakeSite, monkeypatch: 
 
 
 async def test_flush_error_is_reported_at_publishing(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "SMALL_FILE_BYTES", 4)
+    monkeypatch.setattr(publish_plan, "SMALL_FILE_BYTES", 4)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
@@ -1254,7 +1255,7 @@ async def test_complete_file_is_not_downloaded_again_during_flush(site: FakeSite
     node.storage.disk.clear()
     async with working(node):
         await downloading(site, node)
-        whole(node, A, data=b"x" * (completion.SMALL_FILE_BYTES + 1))
+        whole(node, A, data=b"x" * (publish_plan.SMALL_FILE_BYTES + 1))
         await until(lambda: A in node.storage.content_hashes)
         if word == "pause":
             await site.commit(Pause(A))
@@ -1272,7 +1273,7 @@ async def test_complete_file_is_not_downloaded_again_during_flush(site: FakeSite
 
 
 async def test_failed_publication_is_explained_and_repeated(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "FIRST_PAUSE_S", 0.01)
+    monkeypatch.setattr(publish_plan, "FIRST_PAUSE_S", 0.01)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
@@ -1296,7 +1297,7 @@ async def test_failed_publication_is_explained_and_repeated(site: FakeSite, monk
 async def test_file_in_use_makes_the_download_wait_and_costs_no_attempt(
     site: FakeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(completion, "FIRST_PAUSE_S", 0.01)
+    monkeypatch.setattr(publish_plan, "FIRST_PAUSE_S", 0.01)
     in_use = unavailable("storage.cannot_publish", OSError(errno.EBUSY, "Busy", "film.mkv"))
     [node] = await site.up("a")
     async with working(node):

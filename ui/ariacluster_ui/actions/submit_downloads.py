@@ -10,8 +10,8 @@ from nicegui import ui
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.aria2_options import CHECK_INTEGRITY, TRUSTED_HOSTS
 from ariacluster.domain.causes import Cause, causes_in, refused_key_in
+from ariacluster.domain.documents.file_selection import PAUSE_METADATA, format_ranges
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
-from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
 from ariacluster.domain.hub_links import may_be_hub_file, quantization_of
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY
 from ariacluster.domain.url_parser import server_of

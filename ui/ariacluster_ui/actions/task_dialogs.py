@@ -8,8 +8,8 @@ import msgspec
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import refused_key_in
+from ariacluster.domain.documents.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, InvalidTransition, NotEnoughSpace
-from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task_spec import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
 from ariacluster.protocol.groups import SyncRequest

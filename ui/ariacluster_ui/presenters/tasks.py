@@ -8,7 +8,7 @@ import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
 from ariacluster.domain.causes import Cause, cause_of, quoted_cause
-from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE
+from ariacluster.domain.documents.file_selection import PAUSE_METADATA, SELECT_FILE
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import ATTENTION, INTACT, Trouble
 from ariacluster.messages import message_or_text

@@ -1,5 +1,6 @@
 """The errors of aria2's RPC interface, with their codes and HTTP statuses, and the errors of downloads."""
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.aria2_options import LAST_ERROR_CODE
 from ariacluster.domain.causes import Cause, cause_of, details_of, http_status_in
 from ariacluster.domain.task import FINAL, Failure, Task, TaskState, name_of
@@ -14,11 +15,11 @@ TOO_OFTEN_NOT_FOUND = 4
 """aria2's error code of a download that has reached `max-file-not-found`."""
 
 _CODES = {
-    retry.RANGE_MISMATCH: retry.CANNOT_RESUME,
-    retry.FILE_CHANGED: retry.CANNOT_RESUME,
-    retry.WRONG_SIZE: retry.WRONG_CHECKSUM,
-    retry.NEEDS_FTPS: retry.FTP_REFUSED,
-    retry.FILE_SYSTEM_LIMIT: retry.IO_ERROR,
+    error_codes.RANGE_MISMATCH: error_codes.CANNOT_RESUME,
+    error_codes.FILE_CHANGED: error_codes.CANNOT_RESUME,
+    error_codes.WRONG_SIZE: error_codes.WRONG_CHECKSUM,
+    error_codes.NEEDS_FTPS: error_codes.FTP_REFUSED,
+    error_codes.FILE_SYSTEM_LIMIT: error_codes.IO_ERROR,
 }
 """The closest aria2 error code for each code that only the node has.
 
@@ -26,19 +27,19 @@ All other codes of the node become 1, which aria2 also uses for a refused connec
 """
 
 _WORDS = {
-    retry.TIMEOUT: "Timeout.",
-    retry.NOT_FOUND: "Resource not found",
-    retry.CANNOT_RESUME: "No URI available.",
+    error_codes.TIMEOUT: "Timeout.",
+    error_codes.NOT_FOUND: "Resource not found",
+    error_codes.CANNOT_RESUME: "No URI available.",
     12: "InfoHash {info_hash} is already registered.",
     13: "File {name} exists",
-    retry.UNKNOWN_HOST: "Name resolution for {host} failed",
-    retry.BAD_METALINK: "Could not parse Metalink XML document.",
-    retry.REDIRECT_LOOP: "Too many redirects",
-    retry.LOGIN_FAILED: "Authorization failed.",
-    retry.BAD_TORRENT: "Bencode decoding failed",
-    retry.NO_CONNECTION: "Failed to establish connection, cause: {detail}",
-    retry.UNTRUSTED_CERTIFICATE: "SSL/TLS handshake failure: {detail}",
-    retry.TLS_MISMATCH: "SSL/TLS handshake failure: {detail}",
+    error_codes.UNKNOWN_HOST: "Name resolution for {host} failed",
+    error_codes.BAD_METALINK: "Could not parse Metalink XML document.",
+    error_codes.REDIRECT_LOOP: "Too many redirects",
+    error_codes.LOGIN_FAILED: "Authorization failed.",
+    error_codes.BAD_TORRENT: "Bencode decoding failed",
+    error_codes.NO_CONNECTION: "Failed to establish connection, cause: {detail}",
+    error_codes.UNTRUSTED_CERTIFICATE: "SSL/TLS handshake failure: {detail}",
+    error_codes.TLS_MISMATCH: "SSL/TLS handshake failure: {detail}",
 }
 """aria2 1.37's own message for each error that the node detects instead of aria2. Programs search for these words."""
 
@@ -109,7 +110,7 @@ def _describe(task: Task, failure: Failure, reason: str) -> tuple[int, str]:
     code, words = _as_in_aria2(task, failure)
     text = to_text(reason)
     if not 0 < code <= LAST_ERROR_CODE:
-        code = _CODES.get(code, retry.UNKNOWN_ERROR)
+        code = _CODES.get(code, error_codes.UNKNOWN_ERROR)
     return code, text if text.startswith(words) else f"{words.removesuffix('.')}. {text}"
 
 
@@ -117,19 +118,19 @@ def _as_in_aria2(task: Task, failure: Failure) -> tuple[int, str]:
     """Return the error code and the message that aria2 itself would report for this failure."""
     code, details = failure.code, details_of(failure.message)
     detail = str(details.get("detail") or details.get("reason") or "unknown")
-    if code == retry.NOT_FOUND and retry.not_found_left(task) == 0:
+    if code == error_codes.NOT_FOUND and retry.not_found_left(task) == 0:
         return TOO_OFTEN_NOT_FOUND, f"Reached max-file-not-found count={task.spec.options['max-file-not-found']}"
     if "aria2_text" in details:
         return code, str(details["aria2_text"])
-    if (status := http_status_in(failure.message)) and code not in (retry.NOT_FOUND, retry.LOGIN_FAILED):
+    if (status := http_status_in(failure.message)) and code not in (error_codes.NOT_FOUND, error_codes.LOGIN_FAILED):
         words = f"The response status is not successful. status={status}"
-        return code if code == retry.OVERLOADED else retry.BAD_RESPONSE, words
+        return code if code == error_codes.OVERLOADED else error_codes.BAD_RESPONSE, words
     cause = cause_of(detail)
     # aria2 has the same error for a timeout while connecting as for any other timeout.
     if cause is Cause.TIMED_OUT:
-        return retry.TIMEOUT, _WORDS[retry.TIMEOUT]
+        return error_codes.TIMEOUT, _WORDS[error_codes.TIMEOUT]
     if cause in _BROKEN_RESPONSES:
-        return retry.UNKNOWN_ERROR, _BROKEN_RESPONSES[cause]
+        return error_codes.UNKNOWN_ERROR, _BROKEN_RESPONSES[cause]
     info_hash = task.torrent.info_hash if task.torrent else "".join(map(info_hash_of, task.spec.urls[:1]))
     host = details.get("host", "the server")
     return code, _WORDS.get(code, "").format(host=host, detail=to_text(detail), name=name_of(task), info_hash=info_hash)

@@ -10,8 +10,8 @@ from typing import Any
 
 from ariacluster.credential_detection import display_option, public_options, redact_link, restore_headers
 from ariacluster.domain.aria2_options import DECIMAL, DOWNLOAD, OPTIONS
+from ariacluster.domain.documents.file_selection import METALINK_FILTERS, SELECT_FILE, parse_ranges
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_selection import METALINK_FILTERS, SELECT_FILE, parse_ranges
 from ariacluster.domain.task import Task
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.domain.task_validation import MAX_RAW_CHARS, is_header, shorten_trackers

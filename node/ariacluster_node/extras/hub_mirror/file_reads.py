@@ -17,6 +17,7 @@ from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, Forbidden, NotEnoughSpace, Unavailable
 from ariacluster.domain.listing import Entry
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster.domain.url_parser import origin_of
 from ariacluster.timing import loop_time
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.extras.hub_mirror.catalog import HubCatalog
@@ -28,7 +29,7 @@ from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder,
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.groups.model_trust import is_file_of_commit
-from ariacluster_node.state.origin_servers import origin_of, origins_of
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import NO_FILE, FileRow
 from ariacluster_node.system.concurrency import race

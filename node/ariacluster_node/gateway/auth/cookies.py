@@ -15,7 +15,7 @@ from yarl import URL
 from ariacluster.credential_detection import LOGIN_OPTIONS, ROUTE_OPTIONS
 from ariacluster.domain.task_spec import TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of
-from ariacluster_node.logins.remembered import Login
+from ariacluster_node.gateway.auth.interface import Login
 
 MAX_COOKIES = 300
 """The most cookies that a download keeps, because each request looks at all of them. Browsers keep fewer than 200 for a

@@ -8,11 +8,11 @@ from typing import Protocol
 
 import brotli
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.file_types import extension_of, is_compressed
 from ariacluster.messages import message
 from ariacluster_node.gateway.connections import MAX_BLOCK_BYTES
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.state import retry
 
 MAX_CODINGS = 3
 """The most codings of one body. Each needs its own memory, and real servers apply one or two."""
@@ -46,7 +46,7 @@ class UnknownCoding(GatewayError):
     """A body has a coding that the node can't undo, or too many codings."""
 
     def __init__(self, coding: str) -> None:
-        super().__init__(retry.WEB_PAGE, message("failure.unknown_coding", coding=coding))
+        super().__init__(error_codes.WEB_PAGE, message("failure.unknown_coding", coding=coding))
 
 
 class _Decompressor(Protocol):
@@ -120,7 +120,7 @@ class Decoder:
                 self._continue_after_end()
             elif block := await self._decompress(self._decompressor):
                 return block
-        raise GatewayError(retry.BAD_RESPONSE, message("failure.damaged_coding", coding=self._coding))
+        raise GatewayError(error_codes.BAD_RESPONSE, message("failure.damaged_coding", coding=self._coding))
 
     async def _decompress(self, decompressor: _Decompressor) -> bytes:
         """Return the next decoded bytes, or else read more input."""

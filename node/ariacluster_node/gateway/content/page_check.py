@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.file_types import extension_of, is_binary
 from ariacluster.domain.url_parser import split
@@ -9,10 +10,9 @@ from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.content import stand_ins
 from ariacluster_node.gateway.content.file_spec import FileSpec
 from ariacluster_node.gateway.content.response import Response
-from ariacluster_node.gateway.error_pages import Obstacle
-from ariacluster_node.gateway.errors import GatewayError, page_reason
+from ariacluster_node.gateway.error_pages import Obstacle, page_reason
+from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.versions import Version
-from ariacluster_node.state import retry
 
 
 class PageCheck:
@@ -132,7 +132,7 @@ class PageCheck:
         return has_wrong_type or not (self._is_in_folder or seen.last_modified or seen.strong_etag)
 
     def _error(self, name: str, response: Response, seen: Version) -> GatewayError:
-        return GatewayError(retry.WEB_PAGE, page_reason(name, self._quote(response, seen), self.obstacle))
+        return GatewayError(error_codes.WEB_PAGE, page_reason(name, self._quote(response, seen), self.obstacle))
 
     def _quote(self, response: Response, seen: Version) -> str:
         """Return the words of a response that a message quotes. After its first line, a pointer has only a hash and a size."""

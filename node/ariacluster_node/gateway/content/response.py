@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import aiohttp
 
+from ariacluster.domain import error_codes
 from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect
 from ariacluster.domain.file_types import SCRIPTS, extension_of
@@ -18,7 +19,6 @@ from ariacluster_node.gateway.error_pages import INDEX_BYTES
 from ariacluster_node.gateway.errors import LIBRARY_ERRORS, GatewayError, translate
 from ariacluster_node.gateway.lenient_http import LenientResponse
 from ariacluster_node.gateway.response_headers import Extent, extent_of
-from ariacluster_node.state import retry
 
 HEAD_BYTES = 1024
 """The number of a file's first bytes that are inspected. They show whether it is an error page, and tell most versions
@@ -75,7 +75,7 @@ class Response:
         self._raw, self._host = raw, host
         if (extent := extent_of(raw.status, raw.headers)) is None:
             if "Range" in raw.request_info.headers:
-                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+                raise GatewayError(error_codes.CANNOT_RESUME, "failure.no_resume")
             raise translate(ValueError(), host)
         self.extent = self._part = extent
         # `_part`, `_position` and `_stop` count bytes as the server sends them. `_part` is the extent of `_raw`.
@@ -201,7 +201,7 @@ class Response:
         while left != 0 and (block := block or await self._read()):
             # aria2 completes the file with its last byte, so a body without a length must prove first that it ends there.
             if self._is_size_assumed and left and left <= len(block) and (block[left:] or await self._read()):
-                raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self.extent.size))
+                raise GatewayError(error_codes.CANNOT_RESUME, message("failure.size", size=self.extent.size))
             yield block[:left]
             if left is not None:
                 left = max(0, left - len(block))
@@ -220,7 +220,7 @@ class Response:
         except LIBRARY_ERRORS as error:
             raise translate(error, self._host) from None
         if not block and self._hashes and not any(hashing.matches for hashing in self._hashes):
-            raise GatewayError(retry.WRONG_CHECKSUM, "failure.announced_checksum")
+            raise GatewayError(error_codes.WRONG_CHECKSUM, "failure.announced_checksum")
         return block
 
     async def _receive(self) -> bytes:

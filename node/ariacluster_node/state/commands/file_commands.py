@@ -2,11 +2,10 @@
 
 import msgspec
 
-from ariacluster.domain.task import (
-    CopyJob,
-    CopyState,
-    KeptFiles,
-)
+from ariacluster.domain.task import CopyJob, CopyState, KeptFiles
+
+MAX_LOST_FILES = 16
+"""The most file numbers that `Copy.lost_files` stores."""
 
 
 class Remove(msgspec.Struct, frozen=True, tag="remove"):

@@ -8,7 +8,6 @@ import msgspec
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import TaskState
 from ariacluster.messages import message
-from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     MarkNotified,
@@ -20,9 +19,6 @@ from ariacluster_node.state.commands import (
     RewindDeadlines,
 )
 from ariacluster_node.state.traffic_usage import MAX_BYTES, add_usage
-
-MAX_SKEW_MS = 10_000
-"""The clock difference between nodes that is tolerated. Reports take a moment, and no deadline needs to be more exact."""
 
 
 def _record_leader(state: ClusterState, command: RecordLeader, _at: int) -> Outcome:
@@ -61,15 +57,6 @@ def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outc
         return Refusal("conflict", "refused.notifications")
     state.notified = state.notified | {command.target: command.seq}
     return None
-
-
-def check_deadlines(state: ClusterState, now: int) -> RewindDeadlines | None:
-    """Return a `RewindDeadlines` command if the state has a timestamp that lies in the future; otherwise None.
-
-    That happens if the cluster's time went back, or if a node has a fast clock. Deadlines would then be due later than any
-    delay allows. The tolerance is doubled, because two acceptable clocks may be off in opposite directions.
-    """
-    return RewindDeadlines(retry.longest_backoff(state.settings)) if state.latest_at > now + 2 * MAX_SKEW_MS else None
 
 
 def _rewind_deadlines(state: ClusterState, command: RewindDeadlines, at: int) -> Outcome:

@@ -7,8 +7,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.error_codes import FILE_EXISTS
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.name_conflicts import FILE_EXISTS
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     DOWNLOADED,
@@ -51,7 +51,8 @@ from ariacluster_node.state.commands import (
     Verify,
     WantCopy,
 )
-from ariacluster_node.state.delivery_rules import ALL, Redirection, targets
+from ariacluster_node.state.commands.file_commands import MAX_LOST_FILES
+from ariacluster_node.state.delivery_rules import ALL, Redirection
 from ariacluster_node.state.file_locations import (
     INCOMPLETE,
     Folders,
@@ -60,6 +61,7 @@ from ariacluster_node.state.file_locations import (
     due_targets,
     folders_of,
     has_duties,
+    has_failed,
     has_nothing_to_deliver,
     is_awaited,
     is_awaited_in,
@@ -67,20 +69,11 @@ from ariacluster_node.state.file_locations import (
     is_seeded_from,
     keepers_of,
     may_drop,
-    short_hash,
     target_folders,
 )
 from ariacluster_node.state.handlers import failure_handlers
+from ariacluster_node.state.queries.same_files import MAX_SOURCES, blocking_duplicates, request_of
 from ariacluster_node.state.redownload import without_files
-
-MAX_SOURCES = 8
-"""How many tasks with the same link are searched for a file to copy. There is a limit because thousands may exist."""
-
-MAX_LOST_FILES = 16
-"""The most file numbers that `Copy.lost_files` stores."""
-
-_SPEED_OPTIONS = {"split", "max-connection-per-server", "min-split-size", "max-download-limit", "lowest-speed-limit"}
-"""The options of aria2 that affect only the speed of a download, and not what the server sends."""
 
 _FINAL_CAUSES = (Cause.NAME_TAKEN, Cause.NO_ORIGINAL, Cause.FILE_TAKEN_AWAY, Cause.OTHER_COMMIT)
 """The causes of a copy's error that fail a delivery, because waiting doesn't help."""
@@ -104,19 +97,6 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
     return ""
 
 
-def blocking_duplicates(state: ClusterState, spec: TaskSpec) -> list[Task]:
-    """Return up to `MAX_SOURCES` tasks that make a new one a duplicate. Those with its path and checksum come first."""
-    found = (
-        other
-        for other in state.duplicates_of(spec)
-        if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec)
-    )
-    return sorted(
-        islice(found, MAX_SOURCES),
-        key=lambda other: (other.spec.path != spec.path, other.spec.checksum != spec.checksum),
-    )
-
-
 def _reachable_duplicate(state: ClusterState, duplicate: Task, spec: TaskSpec) -> Task:
     """Return the task to name in the refusal of a duplicate: preferably one whose files are on a node that is online."""
     folders = folders_of(state.members)
@@ -125,29 +105,6 @@ def _reachable_duplicate(state: ClusterState, duplicate: Task, spec: TaskSpec) -
         if task.result is None or not all(folder.is_lost or folder.members[0].vote_released for folder in holders):
             return task
     return duplicate
-
-
-def request_of(spec: TaskSpec) -> object:
-    """Return the parts of a spec that can influence what the server sends, as a value to compare with another spec's."""
-    return spec.urls, spec.headers, {name: value for name, value in spec.options.items() if name not in _SPEED_OPTIONS}
-
-
-def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
-    """Return whether the finished `task` has its files on a node where the new `spec` wants them."""
-    folders = folders_of(state.members)
-    holders = [member for copy in copies_with_files(task, folders) for member in folders[copy.folder].members]
-    if (spec.node, spec.tags, spec.deliver_to) == (task.spec.node, task.spec.tags, task.spec.deliver_to):
-        # The new task names the same nodes as the old one, so it is a duplicate even if the files have moved since.
-        return bool(holders)
-    if spec.deliver_to:
-        return bool(targets(spec.deliver_to, holders))
-    return any(member.may_run(spec.node, spec.tags.items()) for member in holders)
-
-
-def files_hash(spec: TaskSpec) -> int:
-    """Return a hash, never 0, of the fields of a spec that say which files the task must produce, and under which paths."""
-    selection = spec.group.listing.pages if spec.group else tuple(map(spec.options.get, ("select-file", "index-out")))
-    return short_hash((spec.checksum, spec.dir, spec.out, *selection)) + 1
 
 
 def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int) -> Outcome:
@@ -174,12 +131,6 @@ def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | 
     return state.transition(keepers.with_stand_in_keepers(task, folders, at), "complete", at, not_before=0, **NO_DATA)
 
 
-def needs_download(task: Task, folders: Folders) -> bool:
-    """Return whether a retry downloads the files again: they are gone, or their delivery waits for a lost node."""
-    is_stuck = task.state is TaskState.DELIVERING or (task.is_group and is_awaited(task, folders))
-    return all(is_stuck and folders[copy.folder].is_lost for copy in copies_with_files(task, folders))
-
-
 def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
     """Resume a canceled delivery, or let the folders whose copies have failed or were given up try again now."""
     if task.state is TaskState.CANCELED:
@@ -192,11 +143,6 @@ def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
     )
     state.put(keepers.with_copies(task, copies, at))
     return None
-
-
-def has_failed(copy: Copy) -> bool:
-    """Return whether a retry has something to do for this copy: it has an error, or its keeper was given up."""
-    return bool(copy.error) or (copy.left_out and copy.is_keeper)
 
 
 def with_target(state: ClusterState, task: Task, deliver_to: str | None, at: int) -> Task:

@@ -26,23 +26,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.handlers.settings_handlers import update_settings
-
-LOCKED = Refusal("forbidden", "join.locked")
-
-
-def check_admission(state: ClusterState, command: Admit, at: int) -> Outcome:
-    """Return the refusal that this `Admit` command would get at the time `at`; None if it would be accepted."""
-    if not all(member.has_valid_texts for member in (command.member, *command.companions)):
-        return Refusal("conflict", "join.invalid_texts")
-    if command.invitation:
-        if (invitation := state.invitations.get(command.invitation)) is None:
-            return Refusal("forbidden", "join.wrong_code")
-        if invitation.used or at >= invitation.expires_at:
-            return Refusal("forbidden", "join.used_code" if invitation.used else "join.expired_code")
-    elif state.lock and not command.knows_secret:
-        return LOCKED
-    known = state.members.get(command.member.id)
-    return _duplicate_id(known.id) if known and known.certificate != command.member.certificate else None
+from ariacluster_node.state.queries.admission import LOCKED, check_admission, duplicate_id, namesakes, successor_of
 
 
 def _admit(state: ClusterState, command: Admit, at: int) -> Outcome:
@@ -61,10 +45,6 @@ def _admit(state: ClusterState, command: Admit, at: int) -> Outcome:
     return None
 
 
-def _duplicate_id(node: str) -> Refusal:
-    return Refusal("conflict", message("join.duplicate_id", id=node))
-
-
 def _set_removing(state: ClusterState, command: SetRemoving, _at: int) -> Outcome:
     return _update_member(state, command.node, None, removing=command.removing)
 
@@ -74,7 +54,7 @@ def _register(state: ClusterState, command: Register, at: int) -> Outcome:
     if known is None and state.lock:
         return LOCKED
     if known is not None and known.certificate != command.member.certificate:
-        return _duplicate_id(known.id)
+        return duplicate_id(known.id)
     state.put_member(
         command.member.registered(known) if known else msgspec.structs.replace(command.member, joined_at=at)
     )
@@ -114,19 +94,9 @@ def _replace_members_at_same_address(state: ClusterState, new: Member) -> None:
 
     It is the same machine, which has got a new id because its data folder was emptied.
     """
-    for old in _namesakes(state, new):
+    for old in namesakes(state, new):
         if old.api_address == new.api_address:
             _replace_member(state, old, state.members[new.id])
-
-
-def successor_of(state: ClusterState, old: Member) -> Member | None:
-    """Return the member that takes the place of an offline member when that one is removed, if any.
-
-    The successor is the only other member with the same name: probably the same machine, with a new id and perhaps a new
-    address.
-    """
-    others = _namesakes(state, old)
-    return others[0] if (old.lost_since or old.vote_released) and len(others) == 1 else None
 
 
 def _reclaim_aliases(state: ClusterState, member: Member) -> None:
@@ -140,12 +110,6 @@ def add_aliases(state: ClusterState, node: str, aliases: Iterable[str]) -> None:
     """Add aliases to a member, except those that are the current name of any member."""
     taken = {member.name for member in state.members.values()}
     state.put_member(state.members[node].with_aliases(alias for alias in aliases if alias not in taken))
-
-
-def _namesakes(state: ClusterState, member: Member) -> list[Member]:
-    """Return the other members that have the same name as this one, sorted by id."""
-    members = (other for _, other in sorted(state.members.items()))
-    return [other for other in members if other.name == member.name and other.id != member.id]
 
 
 def _replace_member(state: ClusterState, old: Member, new: Member) -> None:

@@ -7,11 +7,7 @@ import msgspec
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import NodeLimits
-from ariacluster.domain.settings import (
-    needs_owner,
-    sensitive_values,
-    with_defaults_for,
-)
+from ariacluster.domain.settings import needs_owner, sensitive_values, with_defaults_for
 from ariacluster.messages import message
 from ariacluster_node.state import merge_rules
 from ariacluster_node.state.cluster_state import ClusterState, message_about
@@ -30,8 +26,9 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.handlers.lock_handlers import ACCESS_CHANGED
-from ariacluster_node.state.handlers.member_handlers import LOCKED, add_aliases
+from ariacluster_node.state.handlers.member_handlers import add_aliases
 from ariacluster_node.state.handlers.settings_handlers import update_settings
+from ariacluster_node.state.queries.admission import LOCKED
 from ariacluster_node.state.traffic_usage import merge_usage
 
 

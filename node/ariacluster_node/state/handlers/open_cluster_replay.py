@@ -13,8 +13,8 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Outcome, Proposal, Refusal, SetLock, UpdateSettings
 from ariacluster_node.state.commands.cluster_commands import ServerKeys
 from ariacluster_node.state.file_locations import short_hash
-from ariacluster_node.state.handlers import server_key_handlers
 from ariacluster_node.state.handlers.settings_handlers import update_settings
+from ariacluster_node.state.queries import server_keys
 
 
 def before_command(state: ClusterState, command: Command, at: int) -> Outcome:
@@ -81,7 +81,7 @@ def _forget_unowned_keys(state: ClusterState) -> None:
     state.server_keys = {
         name: ServerKeys(keys.fingerprints)
         for name, keys in state.server_keys.items()
-        if not server_key_handlers.is_unowned(state, keys)
+        if not server_keys.is_unowned(state, keys)
     }
 
 

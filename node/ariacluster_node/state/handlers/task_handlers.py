@@ -8,9 +8,9 @@ import msgspec
 from ariacluster import credential_detection
 from ariacluster.domain.aria2_options import CHECK_INTEGRITY, have_same_files, start_options
 from ariacluster.domain.causes import Cause, cause_of
+from ariacluster.domain.documents.file_selection import same_selection
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.seeding import asks_for_more, can_seed, ratio_of, wants_seeding
 from ariacluster.domain.task import (
     DOWNLOADED,
@@ -27,7 +27,7 @@ from ariacluster.domain.task import (
 from ariacluster.domain.task_spec import Document, SyncCheck, TaskSpec, spec_hash, spec_size
 from ariacluster.domain.url_parser import has_token
 from ariacluster.messages import message
-from ariacluster_node.state import keepers, trust
+from ariacluster_node.state import file_locations, keepers, trust
 from ariacluster_node.state.cluster_state import ClusterState, message_about
 from ariacluster_node.state.commands import (
     Assign,
@@ -75,6 +75,7 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.handlers import failure_handlers, file_handlers, private_torrents
 from ariacluster_node.state.handlers.failure_handlers import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import hash_links, origins_of
+from ariacluster_node.state.queries import same_files
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 from ariacluster_node.state.redownload import without_files
 from ariacluster_node.state.retry import awaited_login
@@ -279,7 +280,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     is_latest = task.outdated_attempt < command.attempt == task.attempt
     if not is_latest or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
-    if command.files_hash not in (0, file_handlers.files_hash(task.spec)) or _has_other_files(task, command.result):
+    if command.files_hash not in (0, same_files.files_hash(task.spec)) or _has_other_files(task, command.result):
         refusal = Refusal("conflict", message_about(task, "refused.edited"))
         return state.transition(task, "edit", at, reason="") if task.assigned_to else refusal
     reason = task.reason if task.assigned_to else ""
@@ -301,7 +302,7 @@ def _has_other_files(task: Task, result: Result) -> bool:
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
     if not task.outdated_attempt < command.attempt <= task.attempt or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
-    if command.files_hash not in (0, file_handlers.files_hash(task.spec)):
+    if command.files_hash not in (0, same_files.files_hash(task.spec)):
         return Refusal("conflict", message_about(task, "refused.edited"))
     member = state.members.get(command.node)
     if member is None or not member.may_run(task.spec.node, task.spec.tags.items()):
@@ -413,7 +414,7 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         return Refusal("conflict", message("sync.restores", reason=damage, id=task.id))
     if task.is_group and _lacks_files(task, folders_of(state.members)):
         return _run_again(state, task, at)
-    if task.state in DOWNLOADED and file_handlers.needs_download(task, folders_of(state.members)):
+    if task.state in DOWNLOADED and file_locations.needs_download(task, folders_of(state.members)):
         return state.transition(without_files(state, task, at), "redownload", at, **_reset_attempts(task, task.spec))
     if task.result is not None:
         return file_handlers.retry_copies(state, task, at)
@@ -552,7 +553,7 @@ def _run_again(state: ClusterState, group: Task, at: int) -> Outcome:
 
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     document = command.spec.document
-    if document is None or not private_torrents.has_other_trackers(task, document):
+    if document is None or not same_files.has_other_trackers(task, document):
         return _edit_spec(state, task, command, at)
     if spec_hash(task.spec) != command.expected_hash:
         return Refusal("conflict", message_about(task, "refused.edited"))
@@ -587,7 +588,7 @@ def _edit_spec(state: ClusterState, task: Task, command: Edit, at: int) -> Outco
     ends_wait = task.checks_existing_files and new.options.get(CHECK_INTEGRITY) != "true"
     if (new.not_before != old.not_before or ends_wait) and task.state is TaskState.PENDING:
         fields["not_before"] = _not_before(new.not_before, at)
-    if file_handlers.request_of(old) != file_handlers.request_of(new):
+    if same_files.request_of(old) != same_files.request_of(new):
         fields["source"] = ""
         if awaited_login(task):  # The task may have a login of its own now.
             fields["reason"] = ""

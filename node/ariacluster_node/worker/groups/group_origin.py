@@ -19,7 +19,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ariacluster.credential_detection import secrets_in_link, without_login
-from ariacluster.domain import aria2_options, task_validation
+from ariacluster.domain import aria2_options, error_codes, task_validation
 from ariacluster.domain.aria2_options import live_options
 from ariacluster.domain.causes import http_status_in
 from ariacluster.domain.checksums import EMPTY_BLOB
@@ -29,6 +29,7 @@ from ariacluster.domain.path_patterns import exclude_options, short_pattern_for
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.domain.task_spec import TaskSpec
+from ariacluster.domain.url_parser import origin_of
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Detail, Download, Downloader, Job
 from ariacluster_node.files.running_files import MAX_OPEN_FILES, next_gap, pieces_of, segments_of
@@ -39,13 +40,13 @@ from ariacluster_node.groups.hub_access import HubAccess
 from ariacluster_node.logins.remembered import RememberedLogins
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import drop_oldest
-from ariacluster_node.state.origin_servers import origin_of
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.system.concurrency import Throttle, finish, keeping_cancellation
 from ariacluster_node.system.speed_meter import SpeedMeter
 from ariacluster_node.tasks.listings import file_spec
-from ariacluster_node.worker.attempt_results import download_failed, page_message
+from ariacluster_node.worker.attempt_results import download_failed
+from ariacluster_node.worker.publish_plan import page_message
 
 MAX_LARGE_FILES = 4
 """Maximum number of a group's files that aria2 downloads at a time. Each may have several connections."""
@@ -78,7 +79,7 @@ _FILE_NUMBERS = itertools.count()
 
 _SPEED_LIMIT = "max-download-limit"
 
-_LOST = Download(gid="", status="error", error_code=retry.UNKNOWN_ERROR, error_message="failure.aria2_stopped")
+_LOST = Download(gid="", status="error", error_code=error_codes.UNKNOWN_ERROR, error_message="failure.aria2_stopped")
 """The status used for a file that aria2 no longer has after a restart. Its error makes the file resume on the next try."""
 
 
@@ -282,11 +283,11 @@ class GroupOrigin:
                 # The hub mirror stores no empty files, but a model that has one must complete without the internet.
                 if (entry.size, entry.checksum) == (0, EMPTY_BLOB):
                     return Downloaded(b"")
-                if error.code == retry.LOGIN_WITHHELD:
+                if error.code == error_codes.LOGIN_WITHHELD:
                     self._holds[scopes.server] = error
                     raise Held(error) from None
-                if error.kind in retry.SERVER_PROBLEMS or error.code == retry.LOGIN_FAILED:
-                    scope = scopes.folder if error.code == retry.LOGIN_FAILED else scopes.server
+                if error.kind in error_codes.SERVER_PROBLEMS or error.code == error_codes.LOGIN_FAILED:
+                    scope = scopes.folder if error.code == error_codes.LOGIN_FAILED else scopes.server
                     self._count_refusal(scope, error, is_news=not has_failed)
                     raise
                 tries = await self._wait_for_next_try(tries or self._task_for(entry), entry, error)
@@ -348,7 +349,7 @@ class GroupOrigin:
             attempt=0, node="", at=0, kind=error.kind, code=error.code, message=error.message, fetched=fetched
         )
         is_final = error.kind in (FailureKind.LINK, FailureKind.NODE)
-        is_retryable = retry.meaning_of(error.code, error.message).retryable and not is_final
+        is_retryable = error_codes.meaning_of(error.code, error.message).retryable and not is_final
         step = retry.next_attempt(tries, failure, is_retryable, random.random(), settings=self._context.settings())
         if isinstance(step, retry.GiveUp):
             raise GatewayError(error.code, with_advice(self._group, entry, error.code, step.reason), kind=error.kind)
@@ -433,7 +434,7 @@ class GroupOrigin:
         try:
             task_validation.check_before_download(self._group.id, spec)
         except InvalidInput as error:
-            raise GatewayError(retry.BAD_OPTION, error.message) from None
+            raise GatewayError(error_codes.BAD_OPTION, error.message) from None
         return spec
 
     # -- large files ------------------------------------------------------------------------------------------------
@@ -480,7 +481,7 @@ class GroupOrigin:
                 return Downloaded(kept)
             self._check_holds(scopes)
             last = task.failures[-1] if task.failures else None
-            starts_over = last is not None and retry.meaning_of(last.code, last.message).restart
+            starts_over = last is not None and error_codes.meaning_of(last.code, last.message).restart
             folder = await storage.open_file(task.id, name, discard_existing=starts_over)
             if not starts_over:
                 await storage.adopt_followed(task.id, number, name)
@@ -491,9 +492,9 @@ class GroupOrigin:
             failure = download_failed(task, download)
             raise _Interrupted(failure.code, failure.message, failure.kind, failure.retry_after, download.completed)
         if objection := page_message(task, download.page, is_index=False, obstacle=download.obstacle):
-            raise GatewayError(retry.WHOLE_PAGE, objection)
+            raise GatewayError(error_codes.WHOLE_PAGE, objection)
         if not download.files or not (kept := await storage.finish_file(task.id, name, download.files[0].path)):
-            raise GatewayError(retry.BAD_OPTION, "storage.no_file")
+            raise GatewayError(error_codes.BAD_OPTION, "storage.no_file")
         self.unpublished_bytes += (await in_thread("storage.cannot_prepare", kept.stat)).st_size
         return Downloaded(kept, download.validator, content_id=download.files[0].content_id, digests=download.digests)
 
@@ -522,7 +523,7 @@ class GroupOrigin:
         try:
             [refusal] = await aria2.add_all([job])
             if refusal is not None:
-                code = retry.BAD_OPTION if isinstance(refusal, InvalidInput) else retry.UNFINISHED
+                code = error_codes.BAD_OPTION if isinstance(refusal, InvalidInput) else error_codes.UNFINISHED
                 raise GatewayError(code, refusal.message)
             self.large_files[job.gid] = file
             self._context.on_change()
@@ -577,11 +578,11 @@ class _Interrupted(GatewayError):
 def with_advice(group: Task, entry: Entry, code: int, reason: str) -> str:
     """Return the error of a file, with what the user can do about it."""
     can_sync = group.spec.urls and not group.is_for_hub_mirror
-    if can_sync and code == retry.NOT_FOUND:
+    if can_sync and code == error_codes.NOT_FOUND:
         # A sync keeps a deleted file in the group if a user has edited it, or a node that is off may have it.
         options = exclude_options([short_pattern_for(entry.path)])
         return message("failure.sync_or_exclude", error=reason, id=group.id, options=options)
-    if can_sync and code in (retry.WRONG_SIZE, retry.WRONG_CHECKSUM):
+    if can_sync and code in (error_codes.WRONG_SIZE, error_codes.WRONG_CHECKSUM):
         return message("failure.sync", error=reason, id=group.id)
     if (entry.size or 0) > MAX_HUB_HTTP_BYTES and http_status_in(reason) == 400:
         return message("failure.hub_size", error=reason)

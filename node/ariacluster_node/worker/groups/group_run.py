@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain import path_patterns
+from ariacluster.domain import error_codes, path_patterns
 from ariacluster.domain.causes import Cause, causes_in
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable, explain
 from ariacluster.domain.listing import Entry, StoredListing, numbers_of_page, wanted_versions
@@ -23,7 +23,6 @@ from ariacluster_node.files.groups import group_folder
 from ariacluster_node.files.groups.group_transfer import TransferContext, delete_dropped_files
 from ariacluster_node.files.running_files import MAX_OPEN_FILES
 from ariacluster_node.gateway.errors import GatewayError
-from ariacluster_node.state import retry
 from ariacluster_node.state.file_locations import folders_of, occupied_folders
 from ariacluster_node.storage.check_results import kept_files
 from ariacluster_node.storage.disk_account import NoRoom
@@ -53,7 +52,7 @@ Without a limit, a program that keeps taking files away would cause endless down
 MAX_NAMED_FILES, MAX_NAMED_CHARS = 3, 60
 """How many paths the error message of a group names at most, and how many characters of each."""
 
-_TASK_CODES = (retry.FILE_CHANGED, retry.WHOLE_PAGE, retry.DISK_FULL, retry.IO_ERROR)
+_TASK_CODES = (error_codes.FILE_CHANGED, error_codes.WHOLE_PAGE, error_codes.DISK_FULL, error_codes.IO_ERROR)
 """Error codes that have special consequences for a whole task. A group must not get them because of one file."""
 
 
@@ -188,14 +187,14 @@ class GroupRun:
         except NoRoom as refusal:
             self._refusal = refusal
         except AriaClusterError as error:
-            self._fail(GatewayError(retry.IO_ERROR, error.message))
+            self._fail(GatewayError(error_codes.IO_ERROR, error.message))
         except Exception as error:
             log.exception("work for a task failed", task=self._group.id, work="group")
-            self._fail(GatewayError(retry.IO_ERROR, explain(error)))
+            self._fail(GatewayError(error_codes.IO_ERROR, explain(error)))
         finally:
             self._space.close()
         if self._refusal:
-            self._fail(GatewayError(retry.DISK_FULL, self._refusal.message))
+            self._fail(GatewayError(error_codes.DISK_FULL, self._refusal.message))
             self._outcome = replace(self._outcome, refusal=self._refusal)
 
     def _fail(self, error: GatewayError) -> None:
@@ -221,7 +220,7 @@ class GroupRun:
         except Conflict as error:
             # Another node may be able to pass a model on, whereas only the user can clear a keeper's folder.
             kind = FailureKind.NODE if isinstance(error, group_folder.InTheWay) else FailureKind.LINK
-            raise GatewayError(retry.UNKNOWN_ERROR, self._on_this_node(error.message), kind=kind) from None
+            raise GatewayError(error_codes.UNKNOWN_ERROR, self._on_this_node(error.message), kind=kind) from None
         for number in range(1, MAX_PASSES + 1):
             found = self._present if number == 1 else _Totals()
             self._is_fetching = True
@@ -266,7 +265,7 @@ class GroupRun:
             id=self._group.id,
             options=path_patterns.exclude_options(path_patterns.accepting(skipped)),
         )
-        return GatewayError(retry.UNKNOWN_ERROR, reason, kind=FailureKind.LINK)
+        return GatewayError(error_codes.UNKNOWN_ERROR, reason, kind=FailureKind.LINK)
 
     def _summary(self, first: GatewayError) -> GatewayError:
         """Return the error for a group in which some files have failed. `first` is the error of the first of them."""
@@ -281,7 +280,7 @@ class GroupRun:
         # The hub mirror's groups can't be synced, which the summary advises.
         if self._group.is_for_hub_mirror:
             reason = first.message
-        code = retry.UNKNOWN_ERROR if first.code in _TASK_CODES else first.code
+        code = error_codes.UNKNOWN_ERROR if first.code in _TASK_CODES else first.code
         # A failure of the kind `LINK` is not retried, and keeps the partial data.
         return GatewayError(code, reason, kind=FailureKind.LINK)
 
@@ -300,7 +299,7 @@ class GroupRun:
                     lacking, failed_before = await self._lacking(index, found)
                     if not may_fetch:
                         for number, entry in lacking.items():
-                            self._give_up(number, entry, GatewayError(retry.IO_ERROR, "failure.taken_away"))
+                            self._give_up(number, entry, GatewayError(error_codes.IO_ERROR, "failure.taken_away"))
                         continue
                     await self._start_files(downloads, index, lacking, failed_before)
                 if may_fetch and self._group.is_for_hub_mirror:
@@ -374,7 +373,7 @@ class GroupRun:
         try:
             return await self._listings.page(listing, index)
         except Unavailable:
-            raise GatewayError(retry.UNKNOWN_ERROR, "failure.no_listing", kind=FailureKind.UNREACHABLE) from None
+            raise GatewayError(error_codes.UNKNOWN_ERROR, "failure.no_listing", kind=FailureKind.UNREACHABLE) from None
 
     async def _lacking(self, index: int, found: _Totals) -> tuple[dict[int, Entry], set[int]]:
         """Return the entries of a page whose files must be fetched, and the numbers of the files that have failed before.
@@ -442,7 +441,7 @@ class GroupRun:
             if number not in self._edited:
                 self._postpone(held.error)
         except GatewayError as error:
-            if error.kind is FailureKind.NODE and error.code != retry.FILE_SYSTEM_LIMIT:
+            if error.kind is FailureKind.NODE and error.code != error_codes.FILE_SYSTEM_LIMIT:
                 raise
             # An edited file is fetched only for other copies, and they report it themselves if they lack it.
             if number not in self._edited:
@@ -465,7 +464,7 @@ class GroupRun:
 
     def _postpone(self, error: GatewayError) -> None:
         """Note a file that has not been requested, because its server is on hold."""
-        if error.kind in retry.SERVER_PROBLEMS or error.code == retry.LOGIN_WITHHELD:
+        if error.kind in error_codes.SERVER_PROBLEMS or error.code == error_codes.LOGIN_WITHHELD:
             self._server_problem = error
         else:
             self._failed_files += 1
@@ -473,7 +472,7 @@ class GroupRun:
     def _give_up(self, number: int, entry: Entry, error: GatewayError) -> None:
         """Record that a file has failed. A problem of its server ends the attempt after this pass."""
         self._part_errors[number] = row_for(self._group, entry, NO_FILE), error.message
-        if error.kind not in retry.SERVER_PROBLEMS:
+        if error.kind not in error_codes.SERVER_PROBLEMS:
             self._count_failure(entry.path, error)
         elif self._server_problem is None:
             reason = message("group.file_error", path=entry.path[-MAX_NAMED_CHARS:], error=error.message)
@@ -547,7 +546,7 @@ class GroupRun:
             if (error := errors.get(number)) is None:
                 self._published.add(file.row)
                 continue
-            failure = GatewayError(retry.IO_ERROR, self._on_this_node(error.message))
+            failure = GatewayError(error_codes.IO_ERROR, self._on_this_node(error.message))
             if Cause.FILE_IN_USE in causes_in(error.message):
                 self._file_in_use = failure
             else:

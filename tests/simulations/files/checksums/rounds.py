@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from ariacluster.domain.error_codes import WRONG_CHECKSUM
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster.protocol.groups import GroupCreate
 from ariacluster.protocol.requests import TaskCreate
@@ -15,7 +16,6 @@ from ariacluster_node.aria2.interface import Job
 from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.commands import Proposal
-from ariacluster_node.state.retry import WRONG_CHECKSUM
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.interface import StagedFile
 from tests.simulations.files import steps as file_steps

@@ -10,6 +10,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, cast
 
+from ariacluster.domain.error_codes import IO_ERROR
 from ariacluster.domain.errors import Unavailable
 from ariacluster.host.files import sync_path
 from ariacluster_node.aria2.interface import Detail, DetailFile, Job
@@ -21,7 +22,6 @@ from ariacluster_node.gateway.origin_session import OriginSession
 from ariacluster_node.gateway.remote_file import ByteRange, RemoteFile
 from ariacluster_node.gateway.response_headers import Extent
 from ariacluster_node.gateway.version_record import VersionRecord
-from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.partial_downloads import SUFFIX
 from tests.simulations.files.cluster import Clock, Cluster
