@@ -3,6 +3,8 @@
 From highest to lowest priority, they come from flags, environment variables (`ARIACLUSTER_*`), the TOML file and defaults.
 """
 
+__lazy_modules__ = ["tomlkit"]  # A running node never writes its settings.
+
 import difflib
 import ipaddress
 import os
@@ -15,6 +17,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 import platformdirs
+import tomlkit
 
 from ariacluster.domain.aria2_options import PROXY, is_proxy
 from ariacluster.domain.errors import ConfigError, InvalidInput
@@ -607,8 +610,6 @@ def update_file(file: Path, values: Mapping[str, Any]) -> None:
 
     Afterwards only the file's owner can read it, because settings may be secret.
     """
-    import tomlkit  # This import is late, because a running node never writes its settings.
-
     file = file.resolve()  # The file may be a symbolic link into a repository of dotfiles, and must stay one.
     document = tomlkit.parse(read_text(file) if file.exists() else "# `ariacluster up --help` lists all settings.\n")
     for key, value in values.items():

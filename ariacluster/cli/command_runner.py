@@ -7,10 +7,12 @@ import threading
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from importlib.metadata import metadata
 from typing import NamedTuple
 
 import typer
 
+from ariacluster.cli import discovery
 from ariacluster.cli.code_login import CodeLogin
 from ariacluster.cli.exit_codes import ExitCode, exit_now
 from ariacluster.cli.node_confirmation import ask_after_refusal
@@ -94,8 +96,6 @@ def unexpected(error: Exception) -> AriaClusterError:
 
 def _report_to() -> str:
     """Return the end of the sentence that says where to report a bug: ` at URL` if the package names a tracker."""
-    from importlib.metadata import metadata
-
     for entry in metadata("ariacluster").get_all("Project-URL", []):
         label, _, url = entry.partition(", ")
         if label.lower() in ("issues", "bug tracker"):
@@ -152,16 +152,14 @@ async def _find_node(url_option: str | None, output: Output, *, sends_token: boo
         local = local_url()
         if await is_node(local):
             return _Target(local, saved_logins.find(local))
-        from ariacluster.cli.discovery import choose, listen, saved_login_for
-
-        found = await listen()
+        found = await discovery.listen()
         # A login also tells which of several clusters is the user's.
-        nodes = choose([node for node in found if saved_login_for(node)] or found)
+        nodes = discovery.choose([node for node in found if discovery.saved_login_for(node)] or found)
     except InvalidInput as error:
         raise typer.BadParameter(error.detail, param_hint=error.field) from None
     for node in nodes:
         if await is_node(node.url):
-            login = saved_login_for(node)
+            login = discovery.saved_login_for(node)
             if sends_token or (sends_password and not login):
                 raise InvalidInput(
                     f"No node runs on this machine. Anybody could pose as {node.name}, so it gets no token or password "

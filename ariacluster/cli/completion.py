@@ -1,26 +1,26 @@
 """Shell completion: the `autocompletion` callbacks that ask a node for the names of downloads, nodes, tags and tokens."""
 
-import json
+import asyncio
 import os
 import re
-import threading
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlencode
 
 import typer
 
 from ariacluster.client import local_nodes, saved_logins
-from ariacluster.client.address import LOCAL, bearer_header, configured_token, configured_url, local_url
-from ariacluster.domain.errors import InvalidInput
+from ariacluster.client.address import LOCAL, configured_token, configured_url, local_url
+from ariacluster.client.transport import NotReached, Transport
+from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import TRANSITIONS, UNFINISHED_STATES, TaskState
 from ariacluster.protocol import routes
+from ariacluster.protocol.lock import AccessResource
 
 TIMEOUT_S = 0.5
 """The time limit of a request in seconds, including DNS. It is short, because completion must feel instant."""
 
-MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 
 MAX_ITEMS = 200
 """The maximum number of tasks that completion offers. The most recently changed ones are chosen."""
@@ -113,53 +113,36 @@ class CompletionSource:
 
     def _request(self, path: str) -> Any:
         """Return the JSON at `path`; None on any error or timeout."""
-        answers: list[Any] = []
-
-        def request() -> None:
-            with suppress(OSError, ValueError, InvalidInput):
-                answers.append(_ask(self._url, path))
-
-        # DNS has no timeout of its own; a daemon thread that hangs in it ends with the program.
-        thread = threading.Thread(target=request, daemon=True)
-        thread.start()
-        thread.join(TIMEOUT_S)
-        return answers[0] if answers else None
+        # `asyncio.run` would wait at its end for a thread that hangs in a DNS lookup.
+        with closing(asyncio.new_event_loop()) as loop, suppress(AriaClusterError, OSError):
+            return loop.run_until_complete(_ask(self._url, path))
+        return None
 
 
-def _ask(url_option: str | None, path: str) -> Any:
+async def _ask(url_option: str | None, path: str) -> Any:
     """Return the JSON at `path` of the configured node, else of the one on this machine, else of one with a saved login."""
-    named = configured_url(url_option, os.environ)
+    named, token = configured_url(url_option, os.environ), configured_token(os.environ)
     url = named or local_url()
-    if token := configured_token(os.environ):
-        return _get(url, path, token)
-    own_url, owner_token = local_nodes.owner_access(url)
-    try:
-        return _get(own_url, path, owner_token or saved_logins.session_for(url))
-    except ConnectionRefusedError:
-        if named or url != LOCAL:
-            raise
-    # mDNS would take too long. On another network, a stranger's node may have the saved address, so the cluster is compared.
-    for login in saved_logins.sessions():
-        for member in dict.fromkeys([login.url, *login.members]):
-            with suppress(OSError):
-                access = _get(member, routes.ACCESS, "")
-                if isinstance(access, dict) and access.get("cluster_id") == login.cluster_id:
-                    return _get(member, path, login.session)
+    async with Transport(url, TIMEOUT_S, token=token) as transport, asyncio.timeout(TIMEOUT_S):
+        if not token:
+            transport.url, owner_token = await asyncio.to_thread(local_nodes.owner_access, url)
+            transport.token = owner_token or saved_logins.session_for(url)
+        with suppress(NotReached):
+            return await transport.read_once(path, object)
+        if not (named or token) and url == LOCAL:
+            return await _ask_saved_nodes(transport, path)
     return None
 
 
-def _get(url: str, path: str, token: str) -> Any:
-    import http.client  # This import is slow, and most commands load this module without completing anything.
-
-    parts = urlsplit(url)
-    secure = parts.scheme == "https"
-    kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection
-    connection = kind(parts.hostname or "", parts.port, timeout=TIMEOUT_S)
-    try:
-        connection.request("GET", parts.path + path, headers={"Accept": "application/json", **bearer_header(token)})
-        answer = connection.getresponse()
-        return json.loads(answer.read(MAX_RESPONSE_BYTES)) if answer.status == 200 else None
-    except http.client.HTTPException:
-        return None
-    finally:
-        connection.close()
+async def _ask_saved_nodes(transport: Transport, path: str) -> Any:
+    """Return the JSON at `path` of the first node that answers and has a saved login. mDNS would take too long."""
+    for login in saved_logins.sessions():
+        for member in dict.fromkeys([login.url, *login.members]):
+            transport.url, transport.token = member, ""
+            with suppress(AriaClusterError):
+                # On another network, a stranger's node may have the saved address, so the cluster is compared.
+                access = await transport.read_once(routes.ACCESS, AccessResource)
+                if access.cluster_id == login.cluster_id:
+                    transport.token = login.session
+                    return await transport.read_once(path, object)
+    return None

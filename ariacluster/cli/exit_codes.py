@@ -1,4 +1,4 @@
-"""Exit codes, and a fast way to exit. `--help` needs this module, so it imports nothing slow."""
+"""Exit codes, and a fast way to exit."""
 
 import contextlib
 import os

@@ -8,8 +8,10 @@ from typing import Annotated, Any, NamedTuple
 
 import typer
 import typer.main
+from typer.completion import get_completion_script  # type: ignore[attr-defined]
 from typer.core import TyperGroup
 
+from ariacluster import __version__
 from ariacluster.cli.safe_text import use_ascii_fallbacks
 from ariacluster.cli.typer_setup import (
     COMPLETION_VARIABLE,
@@ -132,8 +134,6 @@ class Program(GroupWithSuggestions):
 
 def _print_version(ctx: typer.Context, requested: bool) -> None:
     if requested and not ctx.resilient_parsing:  # Shell completion also parses the line, and must print no version.
-        from ariacluster import __version__
-
         typer.echo(f"ariacluster {__version__}")
         raise typer.Exit
 
@@ -143,8 +143,6 @@ def _print_completion_script(ctx: typer.Context, shell: str | None) -> None:
         return
     if shell not in SHELLS:
         raise typer.BadParameter(f"Unknown shell {shell!r}. Valid shells: {', '.join(SHELLS)}.")
-    from typer.completion import get_completion_script  # type: ignore[attr-defined]
-
     typer.echo(get_completion_script(prog_name="ariacluster", complete_var=COMPLETION_VARIABLE, shell=shell))
     raise typer.Exit
 

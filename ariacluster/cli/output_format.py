@@ -1,4 +1,4 @@
-"""The values of `--output`. They are kept out of `output.py`, because `--help` needs them and must not import rich."""
+"""The values of `--output`. They are kept out of `output.py`, so that `--help` need not load that."""
 
 from typing import Literal
 

@@ -8,6 +8,8 @@ from collections.abc import Iterable
 
 from rich.cells import cell_len, set_cell_size
 
+from ariacluster.credential_detection import redact_message
+
 _JOINERS = {"\u200c": ("Lo", "Lm"), "\u200d": ("So", "Sk", "Mn")}
 """The zero-width non-joiner and joiner, each with the Unicode categories of the characters that it may follow.
 
@@ -55,8 +57,6 @@ def plain(text: str) -> str:
 
 def hide_secrets(text: str) -> str:
     """Return an error message without the passwords and tokens of the links in it."""
-    from ariacluster.credential_detection import redact_message  # This import would slow down `--help`.
-
     hidden = redact_message(_TYPED_PASSWORD.sub(r"\1***@", text))
     # Our own advice shows the form of a link with this placeholder, which is no secret.
     return hidden.replace("USER:***@", "USER:PASSWORD@") if "USER:PASSWORD@" in text else hidden

@@ -5,19 +5,18 @@ import re
 import socket
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from ariacluster import units
 from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.typer_setup import FILTER_SECTION
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.task import ATTENTION, UNFINISHED_STATES, TaskState
 from ariacluster.domain.task_spec import PRIORITIES, Copies
+from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
-
-if TYPE_CHECKING:
-    from ariacluster.client.client import NodeClient
 
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
@@ -48,8 +47,6 @@ async def node_on_this_machine(client: NodeClient, hint: str = "--deliver-to") -
 
     Raises a usage error about the option `hint` if there is no such node, or several.
     """
-    from ariacluster.protocol.allowed_networks import is_this_machine
-
     # An offline node's address may have passed to this machine since, so such a node must also have this machine's name.
     own = [
         node

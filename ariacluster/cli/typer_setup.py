@@ -1,8 +1,7 @@
-"""The Typer classes and decorators that all commands share: global options, the layout of the help, and lazy loading.
+"""The Typer classes and decorators that all commands share: global options, the layout of the help, and lazy loading."""
 
-`--help` imports this module, so it must stay light. asyncio, rich and the client take longer to import than everything else
-takes to run, so they are imported only when a command runs.
-"""
+# The node's program uses this module, too, but runs no command of the client.
+__lazy_modules__ = ["ariacluster.cli.command_runner", "ariacluster.cli.output", "ariacluster.client.client"]
 
 import importlib
 import inspect
@@ -11,19 +10,20 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 import typer.main
 from typer.core import TyperCommand, TyperGroup
 
+from ariacluster.cli.command_runner import connect, run_command
+from ariacluster.cli.output import Output
 from ariacluster.cli.output_format import OutputFormat
+from ariacluster.cli.plain_values import WithPlainValues
 from ariacluster.cli.safe_text import hide_secrets
+from ariacluster.cli.suggestions import suggest
+from ariacluster.client.client import NodeClient
 from ariacluster.line_breaks import wrapped_for
-
-if TYPE_CHECKING:
-    from ariacluster.cli.output import Output
-    from ariacluster.client.client import NodeClient
 
 OutputOption = Annotated[
     OutputFormat | None,
@@ -75,18 +75,14 @@ class Invocation:
     @cached_property
     def output(self) -> Output:
         """The printer for this run's results, in the format that `--output` has chosen."""
-        from ariacluster.cli.output import Output
-
         return Output(self.format or "table")
 
     def client(self, *, sends_password: bool = False) -> AbstractAsyncContextManager[NodeClient]:
         """Connect to the node given by `--url`, the environment or discovery; see `command_runner.connect`."""
-        from ariacluster.cli.command_runner import connect
-
         return connect(self.url_option, self.output, sends_password=sends_password, asks=not self.has_read_stdin)
 
 
-class CommandWithSections(TyperCommand):
+class CommandWithSections(WithPlainValues, TyperCommand):
     """A command whose help groups the options by their `rich_help_panel`, with the global options last.
 
     The help shows no Python types.
@@ -112,13 +108,11 @@ class CommandWithSections(TyperCommand):
         _write_examples(self.epilog, formatter)
 
 
-class GroupWithSuggestions(TyperGroup):
+class GroupWithSuggestions(WithPlainValues, TyperGroup):
     """A group that suggests commands in place of an unknown one, and keeps passwords out of usage errors."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[0] not in self.commands and not args[0].startswith("-") and not ctx.resilient_parsing:
-            from ariacluster.cli.suggestions import suggest
-
             similar = " or ".join(f"`{path}`" for path in suggest(ctx, args[0]))
             ctx.fail(f"No such command {args[0]!r}." + (f" Did you mean {similar}?" if similar else ""))
         return super().resolve_command(ctx, args)
@@ -161,8 +155,6 @@ def command(app: typer.Typer, name: str, *, examples: list[str]) -> Callable[[Wo
 
     def register(work: Work) -> Work:
         def run(ctx: typer.Context, **arguments: Any) -> None:
-            from ariacluster.cli.command_runner import run_command
-
             invocation = invocation_of(ctx)
             invocation.update(arguments.pop("output"), arguments.pop("url"), arguments.pop("debug"))
             options = (name for parameter in ctx.command.params for name in parameter.opts if name.startswith("--"))

@@ -3,10 +3,11 @@
 The node is the one given by `--url`, else by `$ARIACLUSTER_URL`, else the one on this machine.
 """
 
-import asyncio
 from collections.abc import Mapping
 from ipaddress import IPv6Address
 from urllib.parse import quote, urlsplit
+
+import aiohttp
 
 from ariacluster.client import local_nodes
 from ariacluster.domain.errors import InvalidInput
@@ -62,18 +63,13 @@ def configured_url(url_option: str | None, environ: Mapping[str, str]) -> str | 
 
 async def is_node(url: str) -> bool:
     """Return whether a node answers at an address such as `http://127.0.0.1:8000`. Other programs use port 8000, too."""
-    parts = urlsplit(url)
     try:
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
-            try:
-                writer.write(
-                    f"GET {routes.LIVEZ} HTTP/1.1\r\nHost: {parts.netloc}\r\nConnection: close\r\n\r\n".encode()
-                )
-                return f"Server: {routes.SERVER_NAME}\r\n".encode() in await reader.read(4096)
-            finally:
-                writer.close()
-    except OSError, TimeoutError, ValueError:
+        async with (
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=CONNECT_TIMEOUT_S)) as session,
+            session.get(f"{url}{routes.LIVEZ}", allow_redirects=False) as response,
+        ):
+            return response.headers.get("Server") == routes.SERVER_NAME
+    except aiohttp.ClientError, OSError, ValueError:
         return False
 
 

@@ -105,14 +105,6 @@ def running() -> list[RunningNode]:
     return sorted(_running().values(), key=lambda node: (len(node.url), node.url))
 
 
-def owner_token(source: str, address: str, port: int) -> str:
-    """Return the owner token for a connection from the IP address `source` to `address` and `port`.
-
-    The token is empty unless the other end is a node that this user runs on this machine.
-    """
-    return _find_own_node(source, address, port).token
-
-
 def _find_own_node(source: str, address: str, port: int) -> _OwnNode:
     """Find this user's node at the other end of a connection from `source` to `address` and `port` (HTTP or HTTPS)."""
     ip = ipaddress.ip_address(address)
@@ -132,9 +124,8 @@ def _find_own_node(source: str, address: str, port: int) -> _OwnNode:
 def owner_access(url: str) -> tuple[str, str]:
     """Return the URL to use instead of `url`, and the owner token to send there. This blocks on DNS and files.
 
-    It is for callers whose HTTP library doesn't let them look at the connection, as `owner_token` needs. The URL has the node's
-    IP address, because a name may also lead to another program. If `url` is not that of a node of this user on this machine, it
-    is returned with an empty token.
+    The URL has the node's IP address, because a name such as `localhost` may also lead to another program. If `url` is not that
+    of a node of this user on this machine, it is returned with an empty token.
     """
     parts, addresses = urlsplit(url), []
     with contextlib.suppress(OSError, ValueError):

@@ -1,23 +1,26 @@
-"""HTTP requests to a node, with retries.
-
-This module uses h11 and asyncio directly, because aiohttp takes longer to import than a command takes to run.
-"""
+"""HTTP requests to a node, with retries."""
 
 import asyncio
+import random
 import re
-import socket
 import ssl
 import time
-from base64 import b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from types import TracebackType
-from typing import Any, NamedTuple, Self
-from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
+from typing import NamedTuple, Self
+from urllib.parse import urlencode
 
-import h11
+import aiohttp
 import msgspec
-from aiohappyeyeballs import start_connection
+from yarl import URL
 
 from ariacluster import __version__
 from ariacluster.client import local_nodes
@@ -65,8 +68,6 @@ class RetryBudget:
 
     def next_delay(self) -> float | None:
         """Return the seconds to wait before the next attempt; None if there is no time left for it."""
-        import random  # Only retries pay for this import, which loads OpenSSL's hash functions.
-
         self.attempts += 1
         delay = self._backoff.next_delay() * random.uniform(0.5, 1.0)
         return delay if delay < self.left else None
@@ -93,8 +94,6 @@ FIRST_ATTEMPTS = 3
 That is enough for a node that is starting, and avoids a long wait if there is no node.
 """
 
-ADDRESS_DELAY_S = 0.25
-"""Seconds after which the next address of a host is tried as well (RFC 8305)."""
 
 READ_SIZE = 262_144
 """The bytes to read from a socket at once, which is as much as asyncio receives at once.
@@ -103,14 +102,12 @@ Large blocks are cheaper, because the web app passes each block of a file throug
 """
 
 
+MAX_HEADER_BYTES = 64 * 1024
+"""The maximum size of one header of a response. `Link` repeats the filters of a request, so it can be long."""
+
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024
 """The maximum size of a response that is not a file. A page of the largest tasks has half this size."""
 
-MAX_PATIENCE_S = 2 * LISTING_TIMEOUT_S
-"""The maximum seconds that a request with `Transport.is_patient` waits for its response.
-
-The slowest request lists a folder and then adds its files, which may take as long again.
-"""
 
 STREAM_TIMEOUT_S = 90.0
 """Seconds without data after which a file transfer fails. The transfer may take hours."""
@@ -124,15 +121,15 @@ class Response(NamedTuple):
     body: bytes
     total: str
     """The header `X-Total-Count`: the number of items on all pages of a list. Empty if it is missing."""
-    links: str
-    """The header `Link`, with the URL of the next page. Empty if it is missing."""
+    next_page: str
+    """The path and query of the next page, from the header `Link`. Empty if there is none."""
 
 
 class Stream(NamedTuple):
-    """A response whose body is read while it arrives. Header names are in lower case."""
+    """A response whose body is read while it arrives. The case of a header's name doesn't matter."""
 
     status: int
-    headers: dict[str, str]
+    headers: Mapping[str, str]
     blocks: AsyncIterator[bytes]
 
 
@@ -181,23 +178,37 @@ class Transport:
         self._tls: ssl.SSLContext | None = None
         self._connected_once = False
 
-    @property
-    def _parts(self) -> SplitResult:
-        return urlsplit(self.url)
-
     async def __aenter__(self) -> Self:
-        if self._parts.scheme == "https":
+        if self.url.startswith("https:"):
             self._tls = await asyncio.to_thread(system_tls_context)
+        self._session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, force_close=True, use_dns_cache=False, ssl=self._tls or True),
+            cookie_jar=aiohttp.DummyCookieJar(),  # The web app sends the requests of all its visitors through one client.
+            middlewares=[_without_hidden_retry],
+            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
+            skip_auto_headers=["Accept-Encoding", "Content-Type"],
+            auto_decompress=False,
+            read_bufsize=READ_SIZE,
+            max_field_size=MAX_HEADER_BYTES,
+        )
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        pass
+        await self._session.close()
 
     async def read[T](self, path: str, model: type[T]) -> T:
         """Send a GET request, and decode the JSON response as `model`."""
         return self.decode(await self.call("GET", path), model)
+
+    async def read_once[T](self, path: str, model: type[T]) -> T:
+        """Like `read`, but without retries."""
+        with self._as_not_reached():
+            response = await self._request("GET", path, None, None, None, self.deadline)
+        if response.status >= 400:
+            raise self._error_from(response)
+        return self.decode(response, model)
 
     async def send[T](
         self,
@@ -239,7 +250,7 @@ class Transport:
                 # probably no machine has this address.
                 is_starting = budget.attempts < FIRST_ATTEMPTS - 1 and not isinstance(problem, ConnectTimedOut)
                 should_retry = self._connected_once or is_starting
-            except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
+            except (aiohttp.ClientError, OSError) as problem:
                 error = self._not_reached(_reason(problem))
                 if idempotent and last_error is not None and isinstance(problem, TimeoutError):
                     error = last_error  # The node's earlier error tells the user more than the final timeout.
@@ -275,27 +286,31 @@ class Transport:
         Error responses are raised, except for 416 (Range Not Satisfiable). The status may also be 304.
         """
         async with AsyncExitStack() as stack:
-            try:
+            with self._as_not_reached():
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
                     response = await stack.enter_async_context(self._open(method, path, headers, None))
                     if response.status >= 400 and response.status != 416:
                         raise self._error_from(await _read_all(response))
-            except ConnectFailed as problem:
-                raise self._not_reached(str(problem)) from None
-            except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
-                raise self._not_reached(_reason(problem)) from None
-            yield response._replace(blocks=self._read_stream(response))
+            yield Stream(response.status, response.headers, self._read_stream(response))
 
-    async def _read_stream(self, response: Stream) -> AsyncIterator[bytes]:
+    async def _read_stream(self, response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
         while True:
-            try:
+            with self._as_not_reached():
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
-                    block = await anext(response.blocks, b"")
-            except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
-                raise self._not_reached(_reason(problem)) from None
+                    block = await response.content.readany()
             if not block:
                 return
             yield block
+
+    @contextmanager
+    def _as_not_reached(self) -> Iterator[None]:
+        """Raise `NotReached` in place of any error of the connection."""
+        try:
+            yield
+        except ConnectFailed as problem:
+            raise self._not_reached(str(problem)) from None
+        except (aiohttp.ClientError, OSError) as problem:
+            raise self._not_reached(_reason(problem)) from None
 
     async def _request(
         self,
@@ -312,7 +327,7 @@ class Transport:
             watch = asyncio.create_task(self._extend_while_alive(timeout)) if self.is_patient else None
             try:
                 async with self._open(method, target, headers or {}, body) as response:
-                    self.is_stale = response.headers.get(routes.STALE.lower()) == "true"
+                    self.is_stale = response.headers.get(routes.STALE) == "true"
                     return await _read_all(response)
             finally:
                 if watch:
@@ -320,11 +335,12 @@ class Transport:
                     await asyncio.wait([watch])
 
     async def _extend_while_alive(self, timeout: asyncio.Timeout) -> None:
-        """Postpone `timeout` each time that the node answers a status request, for at most `MAX_PATIENCE_S`."""
-        ends = time.monotonic() + MAX_PATIENCE_S
+        """Postpone `timeout` each time that the node answers a status request."""
+        # The slowest request lists a folder and then adds its files, which may take as long again.
+        ends = time.monotonic() + 2 * LISTING_TIMEOUT_S
         while time.monotonic() < ends:
             await asyncio.sleep(self.deadline / 2)
-            with suppress(AriaClusterError, ConnectFailed, h11.RemoteProtocolError, OSError):
+            with suppress(AriaClusterError, ConnectFailed, aiohttp.ClientError, OSError):
                 async with self._open("GET", routes.STATUS, {}, None) as response:
                     if response.status == 200 and not timeout.expired():
                         timeout.reschedule(loop_time() + self.deadline)
@@ -332,75 +348,53 @@ class Transport:
     @asynccontextmanager
     async def _open(
         self, method: str, path: str, headers: Mapping[str, str], body: bytes | None
-    ) -> AsyncIterator[Stream]:
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Connect, send one request, and yield the response with its body still unread.
 
-        Raises `ConnectFailed`, `OSError`, or `h11.RemoteProtocolError` if the response is malformed or ends too early.
+        Raises `ConnectFailed`, `OSError`, or `aiohttp.ClientError` if the response is malformed or ends too early.
         """
-        async with AsyncExitStack() as stack:
-            await stack.enter_async_context(self._quota(path))
-            reader, writer = await stack.enter_async_context(self._connect())
-            if self._as_owner:
-                headers = {**headers, **await _owner_header(writer)}
-            http = h11.Connection(h11.CLIENT)
-            request = h11.Request(
-                method=method, target=f"{self._parts.path}{path}", headers=self._headers(headers, body)
-            )
-            writer.write(http.send(request) or b"")
-            if body:
-                writer.write(http.send(h11.Data(data=body)) or b"")
-            writer.write(http.send(h11.EndOfMessage()) or b"")
-            while not isinstance(head := await _next_event(http, reader), h11.Response):
-                pass  # Skip informational responses (1xx).
-            response_headers: dict[str, str] = {}
-            for (
-                name,
-                value,
-            ) in head.headers:  # The values of a repeated header are joined with commas (RFC 9110, section 5.3).
-                key, text = name.decode("latin-1"), value.decode("latin-1")
-                response_headers[key] = f"{response_headers[key]}, {text}" if key in response_headers else text
-            yield Stream(head.status_code, response_headers, _read_body(http, reader))
+        async with self._quota(path):
+            try:
+                base, owner_token = await self._base_and_owner_token()
+                response = await self._session.request(
+                    method,
+                    URL(str(base.with_user(None)).rstrip("/") + path, encoded=True),
+                    headers={**self._standard_headers(base, owner_token), **self.extra_headers, **headers},
+                    data=body,
+                    allow_redirects=False,
+                )
+            except aiohttp.ClientConnectorCertificateError as error:
+                reason = getattr(error.certificate_error, "verify_message", "").rstrip(".")
+                raise NotReached("client.certificate", url=self.url, reason=reason) from None
+            except TimeoutError as error:
+                raise ConnectTimedOut(_reason(error)) from None
+            except (aiohttp.ClientConnectorError, UnicodeError) as error:
+                raise ConnectFailed(_reason(error)) from None
+            except ValueError:
+                raise ConnectFailed("client.unknown_host") from None
+            async with response:
+                yield response
 
-    def _headers(self, headers: Mapping[str, str], body: bytes | None) -> list[tuple[str, str]]:
-        """Return all headers of a request. Those in `headers` override the standard ones."""
-        account, _, host = self._parts.netloc.rpartition("@")
-        standard = {
-            "Host": re.sub("%[^]]*", "", host),  # The header must not name the interface of a link-local address.
+    async def _base_and_owner_token(self) -> tuple[URL, str]:
+        """Return the URL to connect to, and the owner token if that leads to this user's node on this machine."""
+        if not self._as_owner:
+            return URL(self.url), ""
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            url, token = await asyncio.to_thread(local_nodes.owner_access, self.url)
+        return URL(url), token
+
+    def _standard_headers(self, base: URL, owner_token: str) -> dict[str, str]:
+        headers = {
+            # The header must not name the interface of a link-local address.
+            "Host": re.sub("%[^]]*", "", base.host_port_subcomponent or ""),
             "Accept": "application/json",
             "User-Agent": f"ariacluster/{__version__}",
-            "Connection": "close",
+            routes.CLIENT: self._client_name,
+            routes.OWNER_TOKEN: owner_token,
         }
-        if account:
-            standard["Authorization"] = f"Basic {b64encode(unquote(account).encode()).decode()}"
-        standard |= bearer_header(self.token)
-        if self._client_name:
-            standard[routes.CLIENT] = self._client_name
-        if body is not None:
-            standard["Content-Length"] = str(len(body))
-        return list({**standard, **self.extra_headers, **headers}.items())
-
-    @asynccontextmanager
-    async def _connect(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-        host = self._parts.hostname or ""
-        tls = self._tls if self._parts.scheme == "https" else None
-        port = self._parts.port or (443 if tls else 80)
-        try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                addresses = await _resolve(host, port)
-                sock = await start_connection(addresses, happy_eyeballs_delay=ADDRESS_DELAY_S, interleave=1)
-                reader, writer = await asyncio.open_connection(
-                    sock=sock, ssl=tls, server_hostname=host if tls else None
-                )
-        except ssl.SSLCertVerificationError as error:
-            raise NotReached("client.certificate", url=self.url, reason=error.verify_message.rstrip(".")) from None
-        except TimeoutError as error:
-            raise ConnectTimedOut(_reason(error)) from None
-        except (OSError, UnicodeError) as error:
-            raise ConnectFailed(_reason(error)) from None
-        try:
-            yield reader, writer
-        finally:
-            writer.close()
+        if base.user or base.password:
+            headers["Authorization"] = aiohttp.encode_basic_auth(base.user or "", base.password or "")
+        return {name: value for name, value in headers.items() if value} | bearer_header(self.token)
 
     def _error_from(self, response: Response) -> AriaClusterError:
         if response.media_type != error_documents.CONTENT_TYPE and response.status < 500:
@@ -421,29 +415,13 @@ class Transport:
 
     def next_page(self, response: Response) -> str | None:
         """Return path and query of the next page. The host is ignored: a response must not redirect to another one."""
-        for target, rest in re.findall(r"<([^<>]*)>([^,<]*)", response.links):
-            if re.search(r';\s*rel="?next"?', rest):
-                base = urlsplit(self.url).path
-                parts = urlsplit(urljoin(f"http://node{base}{routes.TASKS}", target))
-                path = parts.path.removeprefix(base)
-                return f"{path}?{parts.query}" if parts.query else path
-        return None
+        return response.next_page.removeprefix(URL(self.url).raw_path.rstrip("/")) or None
 
     def _not_reached(self, reason: str) -> NotReached:
         return NotReached("client.unreachable", url=self.url, reason=reason)
 
     def _not_a_node(self) -> NotReached:
         return NotReached("client.not_a_node", url=self.url)
-
-
-async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:
-    """Return the header with the owner token if the connection leads to this user's node on this machine.
-
-    The connection decides, not the URL, because a name such as `localhost` may also lead to another program.
-    """
-    source, target = writer.get_extra_info("sockname"), writer.get_extra_info("peername")
-    token = target and await asyncio.to_thread(local_nodes.owner_token, source[0], *target[:2])
-    return {routes.OWNER_TOKEN: token} if token else {}
 
 
 def _encode_body(body: msgspec.Struct) -> bytes:
@@ -454,39 +432,32 @@ def _encode_body(body: msgspec.Struct) -> bytes:
         raise InvalidInput("client.encoding") from None
 
 
-async def _resolve(host: str, port: int) -> list[Any]:
-    """Return the addresses of a host, as `getaddrinfo` does. An IP address is handled at once, and a name in a thread."""
+async def _without_hidden_retry(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Keep aiohttp from repeating a PUT or DELETE whose connection breaks. The node may have applied it already."""
     try:
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-    except socket.gaierror:
-        return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except aiohttp.ClientOSError, aiohttp.ServerDisconnectedError:
+        raise ConnectionResetError from None
 
 
-async def _next_event(http: h11.Connection, reader: asyncio.StreamReader) -> h11.Event:
-    while (event := http.next_event()) is h11.NEED_DATA:
-        http.receive_data(await reader.read(READ_SIZE))
-    if isinstance(event, h11.ConnectionClosed):
-        raise h11.RemoteProtocolError("no response")
-    assert isinstance(event, h11.Event)
-    return event
-
-
-async def _read_body(http: h11.Connection, reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    while isinstance(event := await _next_event(http, reader), h11.Data):
-        yield bytes(event.data)
-
-
-async def _read_all(response: Stream) -> Response:
-    headers = response.headers
-    media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
+async def _read_all(response: aiohttp.ClientResponse) -> Response:
     body = bytearray()
-    async for block in response.blocks:
+    async for block in response.content.iter_any():
         body += block
         if len(body) > MAX_RESPONSE_BYTES:
-            raise h11.RemoteProtocolError("response too large")
-    return Response(response.status, media_type, bytes(body), headers.get("x-total-count", ""), headers.get("link", ""))
+            raise aiohttp.ClientPayloadError("response too large")
+    link = response.links.get("next")
+    next_page = URL(link["url"]).raw_path_qs if link else ""
+    total = response.headers.get("X-Total-Count", "")
+    # `response.content_type` would import the parser of e-mail headers, which slows each command down.
+    media_type = response.headers.get("Content-Type", "").partition(";")[0].strip().lower()
+    return Response(response.status, media_type, bytes(body), total, next_page)
 
 
 def _reason(error: Exception) -> str:
     """Return why a request has failed, as a message code or in the words of the operating system."""
-    return "client.closed" if isinstance(error, h11.RemoteProtocolError) else describe_failure(error)
+    return "client.closed" if isinstance(error, aiohttp.ClientPayloadError) else describe_failure(error)

@@ -1,6 +1,6 @@
 """Choose safe names and paths for downloaded files.
 
-As in browsers, a name comes from Content-Disposition (RFC 6266) as servers really send it, or from the link. Names are made
+As in browsers, a name comes from Content-Disposition (RFC 6266), or from the link. Names are made
 short enough for every file system, and get a number if they are taken.
 """
 
@@ -8,11 +8,12 @@ import posixpath
 import re
 import unicodedata
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from email.errors import MessageError
 from email.header import decode_header, make_header
+from email.message import Message
 from functools import cache
 from itertools import count
-from urllib.parse import unquote_to_bytes
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_types import SCRIPTS, is_binary
@@ -46,25 +47,10 @@ Python takes quadratic time for encoded words and for some character sets.
 """
 
 
-_PARAMETER = re.compile(
-    r"""\s*([^\s=;"]+)\s*=\s*(?:"((?:\\.|[^"\\]|"(?=[^;="]*"))*)(?:"|$)[^;]*|([^;]*))(?:;|$)""", re.DOTALL
-)
-"""Matches `name=value` or `name="value"` in a Content-Disposition header, even with missing or unescaped quotes."""
+_UNREADABLE = "\N{REPLACEMENT CHARACTER}"
 
-_DISPOSITION_TYPE = re.compile(r"^(?:attachment|inline)[\s,:]+|, ?(?:attachment|inline)(?=;)", re.IGNORECASE)
-"""Matches `attachment` or `inline` where it would confuse the parser.
-
-That is without its semicolon, or at the start of a second header that a proxy has joined to the first.
-"""
-
-_CHINESE = re.compile(rb"[\x80-\xff]{4}|(?<![A-Za-z\x80-\xff])[\x80-\xff]{2}")
-"""Matches bytes that are likely Chinese text in GB 2312.
-
-Two accented letters inside a word, as in "Größe", would be valid GB 2312, too, so they don't match.
-"""
-
-_WINDOWS_PATH = re.compile(r"(?:[A-Za-z]:|\.\.?|\\)\\")
-"""Matches the start of a Windows path with a drive, dots or a server. Its backslashes are not meant as escapes."""
+_STRAY_SIGNS = re.compile(r"""\A'(.+)'\Z|\A"([^"]+)"?\Z|\\(\W)""")
+"""Matches the signs that the library leaves in a parameter: single, doubled or unclosed quotes, and needless escapes."""
 
 _EXTENSION = re.compile(
     r"""(?<=[^.])(?:
@@ -78,7 +64,6 @@ _EXTENSION = re.compile(
 )
 """The end of a name by which programs recognize a file, or find the other volumes of an archive."""
 
-_ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\.|$)", re.IGNORECASE)
 """Matches the names for which Windows opens a device instead of a file, such as `nul.txt`."""
@@ -170,14 +155,29 @@ def parse_index_out(text: str) -> dict[int, str]:
 
 
 def name_from_header(header: bytes) -> str:
-    """Return the file name in a Content-Disposition header, or an empty string."""
-    if not (fields := _fields(_DISPOSITION_TYPE.sub("", _decode(header[:MAX_HEADER_BYTES])))):
+    """Return the file name in a Content-Disposition header; empty if it has none that can be read."""
+    fields = Message()
+    fields["Content-Disposition"] = header[:MAX_HEADER_BYTES].decode(errors="replace")
+    with suppress(TypeError, ValueError):  # The numbers of a name in several parts may be missing or huge.
+        # `filename*` is better than `filename` (RFC 6266, section 4.3), and the library lists it last.
+        for key, value in reversed(fields.get_params([], "Content-Disposition")):
+            name = to_file_name(_text_of(value)) if key == "filename" else ""
+            if name and _UNREADABLE not in name:
+                return name
+    return ""
+
+
+def _text_of(value: str | tuple[str | None, str | None, str]) -> str:
+    """Decode a parameter by the character set that it names; empty if that fails. A tuple is `UTF-8''na%C3%AFve` (RFC 8187)."""
+    try:
+        if isinstance(value, tuple):
+            charset, _language, octets = value
+            return octets.encode("latin-1").decode(charset or "utf-8")
+        text = str(make_header(decode_header(_STRAY_SIGNS.sub(r"\1\2\3", value))))
+    except MessageError, LookupError, ValueError:
         return ""
-    extended = fields.get("filename*", "")
-    if name := to_file_name(_extended(extended)):
-        return name
-    parts = [part for number in range(len(fields) + 1) if (part := _continuation(fields, number)) is not None]
-    return to_file_name("".join(parts)) or to_file_name(_plain(fields.get("filename", fields.get("name", ""))))
+    # Browsers decode percent escapes here, too. But in a name such as `100%fair.pdf`, there is none.
+    return text if _UNREADABLE in decoded(text) else decoded(text)
 
 
 def name_after_redirect(link: str, target: str) -> str:
@@ -329,69 +329,3 @@ def numbered(name: str, number: int) -> str:
     while stem and len((stem + ending).encode(errors="surrogateescape")) > MAX_NAME_BYTES:
         stem = stem[:-1]
     return stem + ending
-
-
-def _decode(header: bytes) -> str:
-    """Decode as UTF-8, which most servers send, or as the old character sets of China and Western Europe."""
-    charsets = ["utf-8"]
-    if _CHINESE.search(header):
-        charsets.append("gb2312")
-    for charset in charsets:
-        try:
-            return header.decode(charset)
-        except UnicodeDecodeError:
-            continue
-    return header.decode("cp1252", errors="replace")
-
-
-def _fields(header: str) -> dict[str, str]:
-    """Return the parameters of a Content-Disposition header by name in lower case. Of repeated ones, the first counts."""
-    fields: dict[str, str] = {}
-    at = 0
-    while at < len(header):
-        if found := _PARAMETER.match(header, at):
-            value = _unescape(found[2]) if found[2] is not None else found[3].strip()
-            fields.setdefault(lower(found[1]), value)
-            at = found.end()
-        else:  # Skip a part that is no parameter: `attachment`, or nothing between two semicolons.
-            at = header.find(";", at) + 1 or len(header)
-    return fields
-
-
-def _unescape(quoted: str) -> str:
-    """Remove the backslashes that escape the next character (RFC 9110, section 5.6.4)."""
-    if _WINDOWS_PATH.match(quoted):
-        return re.sub(r'\\(["\\])', r"\1", quoted)
-    return re.sub(r"\\(.)", r"\1", quoted)
-
-
-def _extended(value: str) -> str:
-    """Decode `UTF-8''na%C3%AFve` (RFC 8187). Some servers leave out the character set or add quotes."""
-    charset, quote, rest = value.strip("\"' ").partition("'")
-    data = unquote_to_bytes(rest.partition("'")[2] if quote else value)
-    try:
-        return data.decode(charset if quote else "utf-8")
-    except LookupError, ValueError:
-        return ""
-
-
-def _continuation(fields: dict[str, str], number: int) -> str | None:
-    """Return one part of a name that is split into several (RFC 2231, section 3), or None."""
-    if (encoded := fields.get(f"filename*{number}*")) is not None:
-        return _extended(encoded if number == 0 else f"utf-8''{encoded}")
-    return fields.get(f"filename*{number}")
-
-
-def _plain(value: str) -> str:
-    """Decode a plain `filename` as browsers do: it may have quotes, encoded words (RFC 2047) or percent escapes."""
-    if len(value) > 2 and value[0] == value[-1] and value[0] in "'\"":
-        value = value[1:-1]
-    if _ENCODED_WORD.search(value):
-        try:
-            return str(make_header(decode_header(value)))
-        except MessageError, LookupError, ValueError:
-            return value
-    try:
-        return unquote_to_bytes(value).decode()
-    except ValueError:
-        return value

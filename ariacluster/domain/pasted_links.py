@@ -4,6 +4,8 @@ Links come from web pages, chats, mails, terminals and other programs: in quotes
 whole, or with spaces. Text without a link is returned unchanged, so that validation can say what is wrong with it.
 """
 
+__lazy_modules__ = ["idna"]  # It loads large tables, and few links need them.
+
 import base64
 import binascii
 import html
@@ -11,6 +13,8 @@ import re
 from collections.abc import Sequence
 from functools import reduce
 from urllib.parse import quote
+
+import idna
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_types import BINARY
@@ -295,8 +299,6 @@ def _ascii_host(address: str) -> str:
     authority = re.split("[/#]", address, maxsplit=1)[0]
     login, at, host = authority.rpartition("@")
     if not host.isascii():
-        import idna  # Imported late, because it loads large tables and few links need it.
-
         name, colon, port = host.partition(":")
         try:
             host = idna.encode(name, uts46=True).decode() + colon + port

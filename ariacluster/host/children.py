@@ -5,8 +5,11 @@ On Windows, the system kills a child and its descendants when this process ends.
 
 import asyncio
 import contextlib
+import os
 import sys
 from collections.abc import AsyncIterator, Mapping
+
+import psutil
 
 from ariacluster.host import process_tree
 
@@ -17,7 +20,7 @@ else:
     from ariacluster.host.posix.children import KILLED_CODES, limit_memory, spawn
     from ariacluster.host.posix.children import shell as _system_shell
 
-__all__ = ["KILLED_CODES", "limit_memory", "shell", "spawn"]
+__all__ = ["KILLED_CODES", "limit_memory", "limit_own_growth", "shell", "spawn"]
 
 
 @contextlib.asynccontextmanager
@@ -31,3 +34,10 @@ async def shell(
     async with _system_shell(command, environment, protocol) as transport:
         with process_tree.user_command(transport):
             yield transport
+
+
+def limit_own_growth(spare_bytes: int) -> None:
+    """Let the allocations of this process fail once it has taken that many further bytes. macOS can't do that."""
+    memory = psutil.Process().memory_info()
+    # These are the figures to which the systems apply their limits.
+    limit_memory(os.getpid(), spare_bytes + (memory.data if sys.platform == "linux" else memory.vms))

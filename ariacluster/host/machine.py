@@ -6,6 +6,8 @@ import ssl
 import sys
 from pathlib import Path
 
+import psutil
+
 if sys.platform == "win32":
     from ariacluster.host.windows.machine import search_domains
 
@@ -26,8 +28,6 @@ else:
 
     def has_battery() -> bool:
         """Return whether the machine has a battery. Windows counts that of a UPS, too."""
-        import psutil  # The CLI imports this module, and starts faster without psutil.
-
         return psutil.sensors_battery() is not None
 
     def in_container() -> bool:

@@ -1,7 +1,4 @@
-"""Find processes, set their limits, and let one program take the place of another.
-
-Every command of the CLI imports this module, so it imports nothing slow.
-"""
+"""Find processes, set their limits, and let one program take the place of another."""
 
 import os
 import sys

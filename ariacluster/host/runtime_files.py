@@ -10,7 +10,9 @@ import sys
 from pathlib import Path
 
 import platformdirs
+import psutil
 
+from ariacluster.host.files import private_folder
 from ariacluster.host.processes import exists
 
 SERVICE_FOLDER = Path("/run/ariacluster")
@@ -39,8 +41,6 @@ def create_runtime_folder() -> Path:
     folder = runtime_folder()
     folder.mkdir(mode=0o755, parents=True, exist_ok=True)
     if sys.platform == "win32":
-        from ariacluster.host.files import private_folder
-
         private_folder(folder)
     return folder
 
@@ -66,8 +66,6 @@ def writer_runs(file: Path, pid: int) -> bool:
     """
     if sys.platform == "linux":
         return exists(pid)
-    import psutil
-
     try:
         process = psutil.Process(pid)
         # A process that has got the same id since, for example after a reboot, is younger than the file.

@@ -1,7 +1,4 @@
-"""The user's terminal and desktop: the standard streams, single keys, quoting for the shell, and the browser.
-
-Every command of the CLI imports this module, so it imports nothing slow.
-"""
+"""The user's terminal and desktop: the standard streams, single keys, quoting for the shell, and the browser."""
 
 import sys
 

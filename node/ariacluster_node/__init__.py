@@ -8,16 +8,11 @@ Invariants: see `ARCHITECTURE.md`.
 import importlib
 import sys
 
-
-def _import_without(module: str, *extras: str) -> None:
-    """Import a module as if its optional dependencies `extras` weren't installed. Other modules can still import them later."""
-    hidden = [name for name in extras if name not in sys.modules]
-    for name in hidden:
-        sys.modules[name] = None  # type: ignore[assignment]  # This makes importing it fail.
-    importlib.import_module(module)
-    for name in hidden:
-        del sys.modules[name]
-
-
-# The node needs neither `rich` nor `greenlet`, which structlog would import. They would take 6 MB of memory.
-_import_without("structlog", "rich", "greenlet")
+if sys.version_info >= (3, 15):
+    # These modules of structlog import rich for tracebacks that the node never prints. Lazily, they load little of it.
+    # All other imports stay eager: later they would block the event loop, or load files that an upgrade has replaced.
+    _mode = sys.get_lazy_imports()
+    sys.set_lazy_imports("all")
+    importlib.import_module("structlog.dev")
+    importlib.import_module("structlog.tracebacks")
+    sys.set_lazy_imports(_mode)

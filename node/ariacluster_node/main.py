@@ -8,7 +8,6 @@ from typing import Any
 import structlog
 import typer
 
-import ariacluster_node.system.aiohttp_preload  # noqa: F401
 from ariacluster import node_settings
 from ariacluster.cli.node_options import ConfigOption, given_settings, with_node_options
 from ariacluster.cli.typer_setup import PROGRAM_NAME_VARIABLE, CommandWithSections, program

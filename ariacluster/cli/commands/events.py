@@ -12,6 +12,7 @@ from ariacluster.cli.task_selection import find_task
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.event_view import event_lines
 from ariacluster.client.client import NodeClient
+from ariacluster.client.events import Disconnected, check_refusal, follow_cluster
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.messages import to_text
 from ariacluster.protocol.cluster_resources import HistoryEntry
@@ -139,8 +140,6 @@ async def _newest_number(client: NodeClient, after: int) -> int:
 
 async def _follow(output: Output, client: NodeClient, newest: int, wanted: EventFilter) -> None:
     """Print each matching event after the number `newest` as it happens, until canceled."""
-    from ariacluster.client.events import Disconnected, check_refusal, follow_cluster
-
     problem = ""
     async with follow_cluster(client, await client.nodes(), topics=("history",), since=newest) as stream:
         async for frame in stream:

@@ -9,11 +9,12 @@ from collections.abc import AsyncGenerator, Callable, Container, Sequence
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, Annotated, BinaryIO
+from typing import Annotated, BinaryIO
 
 import msgspec
 import typer
 from msgspec.structs import replace
+from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 from rich.text import Text
 
 from ariacluster import units
@@ -40,9 +41,6 @@ from ariacluster.host.files import replace as replace_file
 from ariacluster.host.paths import valid_path
 from ariacluster.host.terminal import quote, write_output
 from ariacluster.protocol.task_resources import TaskFileResource, TaskFilesResource, TaskResource
-
-if TYPE_CHECKING:
-    from rich.progress import Progress
 
 MAX_OUTAGE_S = 60.0
 """Seconds without a new byte after which an interrupted download fails."""
@@ -534,8 +532,6 @@ def _name_taken(target: Path) -> Conflict:
 
 
 def _progress(output: Output) -> Progress:
-    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
-
     return Progress(
         TextColumn("{task.description}", markup=False),
         BarColumn(),

@@ -7,7 +7,7 @@ import msgspec
 import typer
 from rich.text import Text
 
-from ariacluster import units
+from ariacluster import node_settings, units
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, table
 from ariacluster.cli.task_options import node_on_this_machine
@@ -168,8 +168,6 @@ def _parse_patch(pairs: list[str]) -> SettingsPatch:
 
 
 def _unknown_setting(key: str, hint: str) -> typer.BadParameter:
-    from ariacluster import node_settings  # This module is slow to import, and only this error needs it.
-
     if key.partition(".")[0] == LOGINS:
         return typer.BadParameter("Use `ariacluster login` with `--remember` or `--forget`.", param_hint=LOGINS)
     if (name := key.replace("-", "_")) in node_settings.FIELDS.keys() - SETTINGS.keys():

@@ -2,6 +2,7 @@
 
 from typing import Annotated
 
+import segno
 import typer
 from msgspec.structs import replace
 from rich.text import Text
@@ -99,8 +100,6 @@ def _parse_lifetime(text: str) -> int:
 
 def _qr_code(url: str) -> list[Text]:
     """Return a QR code of the URL as lines of block characters. Each line shows two rows of the code."""
-    import segno
-
     rows = [list(row) for row in segno.make(url, micro=False).matrix_iter(border=2)]
     if len(rows) % 2:
         rows.append([0] * len(rows[0]))

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from ariacluster.cli.status_watch import watch_cluster
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.cli.views.cluster_view import newcomer_lines, overview, own_code_lines, status_document
 from ariacluster.client.client import NodeClient
@@ -39,8 +40,6 @@ async def status(
     output = invocation.output
     async with invocation.client() as client:
         if watch:
-            from ariacluster.cli.status_watch import watch_cluster
-
             await watch_cluster(output, client)
             return
         status, nodes = await asyncio.gather(client.status(), client.nodes())

@@ -4,11 +4,14 @@ The document is parsed as a stream; nothing external is loaded. The largest acce
 tenths of a second: call this in a thread.
 """
 
+__lazy_modules__ = ["xml.etree"]  # Few nodes ever write a Metalink.
+
 import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import NamedTuple, NoReturn
 from urllib.parse import urljoin
+from xml.etree import ElementTree
 from xml.parsers import expat
 
 from ariacluster.domain.checksums import DIGESTS
@@ -106,8 +109,6 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
 
     `links_for` gets each renamed file, and maps its old links to new ones. Raises `InvalidInput`.
     """
-    from xml.etree import ElementTree  # Imported late, because few nodes ever need it.
-
     files = read_metalink(data).files
     root = ElementTree.fromstring(data)
     elements = (element for element in root.iter() if element.tag in (f"{{{V3}}}file", f"{{{V4}}}file"))
@@ -130,8 +131,6 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
 
 def without_torrents(data: bytes) -> bytes:
     """Return a Metalink that `read_metalink` has accepted, without any link that could make aria2 start a torrent."""
-    from xml.etree import ElementTree
-
     root = ElementTree.fromstring(data)
     for parent in list(root.iter()):
         parent[:] = [child for child in parent if not _is_torrent(child.tag, child.attrib)]
@@ -152,8 +151,6 @@ def with_base_uri(data: bytes, options: Mapping[str, str], address: str = "") ->
     """
     if not (base := options.get("metalink-base-uri") or address):
         return data
-    from xml.etree import ElementTree
-
     try:
         _Limits(data).check()
         root = ElementTree.fromstring(data)

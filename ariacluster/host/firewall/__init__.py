@@ -10,6 +10,7 @@ import sys
 
 import psutil
 
+from ariacluster.host.firewall import macos, windows
 from ariacluster.host.firewall.obstacle import Obstacle
 
 if sys.platform == "win32":
@@ -38,8 +39,6 @@ def obstacles(ports: list[int]) -> list[Obstacle] | None:
     """
     if KIND == "linux":
         return None
-    from ariacluster.host.firewall import macos, windows  # A running node only needs `KIND`.
-
     # Firewalls know the program that listens, while `sys.executable` may be the launcher of a virtual environment.
     program = psutil.Process().exe()
     return windows.obstacles(program, ports) if KIND == "windows" else macos.obstacles(program)

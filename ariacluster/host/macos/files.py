@@ -3,6 +3,7 @@
 Its `fsync` only hands the data to the drive. `F_FULLFSYNC` also empties the drive's cache, which takes tens of milliseconds.
 """
 
+import ctypes
 import fcntl
 import os
 import sys
@@ -49,8 +50,6 @@ def without_writers(descriptor: int) -> Iterator[bool]:
 
 def mark_as_downloaded(path: Path | str) -> None:
     """Put the file into quarantine, so that Gatekeeper checks it before it runs."""
-    import ctypes  # Python has `os.setxattr` only on Linux.
-
     # The fields are the flags of a download that was never opened, its time, the program, and an optional id.
     value = f"0081;{int(time.time()):08x};Aria Cluster;".encode()
     size = ctypes.c_size_t(len(value))

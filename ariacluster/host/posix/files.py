@@ -1,5 +1,6 @@
 """The file operations of Linux and macOS."""
 
+import ctypes
 import errno
 import fcntl
 import os
@@ -10,6 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+
+from ariacluster.domain.file_names import STAGING
 
 assert sys.platform != "win32"
 
@@ -227,8 +230,6 @@ def rename_new(source: Path, target: Path) -> None:
 
     Only Linux offers this call, and some of its file systems, such as NFS, answer EINVAL. See renameat2(2).
     """
-    import ctypes  # The CLI starts faster without it.
-
     renameat2 = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
     if renameat2 is None:
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
@@ -242,8 +243,8 @@ def _can_link(source: Path) -> bool:
 
     If so, no placeholders are used there, and an empty file at the target is somebody else's file.
     """
-    # No download's name may begin with `file_names.STAGING`. Importing that module would slow down the CLI's start.
-    link = source.with_name(".ariacluster-link")
+    # No download's name may begin with `STAGING`.
+    link = source.with_name(f"{STAGING}-link")
     try:
         link.unlink(missing_ok=True)
         os.link(source, link, follow_symlinks=False)

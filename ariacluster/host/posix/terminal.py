@@ -7,6 +7,7 @@ import select
 import shlex
 import shutil
 import signal
+import subprocess
 import sys
 import termios
 import tty
@@ -95,8 +96,6 @@ def _open(opener: str, url: str) -> bool:
 
     This doesn't wait for the program's end, because it may run as long as the browser does.
     """
-    import subprocess
-
     nothing = subprocess.DEVNULL
     try:
         process = subprocess.Popen([opener, url], stdin=nothing, stdout=nothing, stderr=nothing, start_new_session=True)

@@ -9,7 +9,6 @@ import contextlib
 import socket
 import ssl
 import time
-from asyncio import sslproto
 from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum
 from functools import lru_cache
@@ -45,6 +44,7 @@ from ariacluster_node.gateway.errors import (
 from ariacluster_node.gateway.lenient_http import MAX_HEAD_BYTES, LenientRequest, LenientResponse
 from ariacluster_node.gateway.proxies import Proxy, ProxySettings
 from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
+from ariacluster_node.system.tcp import limit_reads
 
 log = structlog.get_logger()
 
@@ -187,9 +187,6 @@ class OriginNetwork:
         Large blocks save time, but would take 1.6 MB for each connection.
         """
         self.block_bytes = max(MIN_BLOCK_BYTES, min(MAX_BLOCK_BYTES, ALL_BLOCKS_BYTES // connections))
-        # asyncio has no parameter for the buffer size of a TLS connection, so its class attribute is set. If a later Python
-        # ignores that attribute, connections only need more memory.
-        setattr(sslproto.SSLProtocol, "max_size", self.block_bytes)  # noqa: B010
 
     def is_protected(self, link: str) -> bool:
         """Return whether a connection to the link's server is encrypted, and fails if another server answers."""
@@ -350,6 +347,7 @@ class OriginNetwork:
                     secured = await loop.start_tls(transport, protocol, tls, **_handshake(target.host, timeout))
                 if secured is None:
                     raise ConnectionResetError
+                limit_reads(transport, lambda: self.block_bytes)
                 transport = secured
                 if has_underscore:
                     _check_name(target.host, transport.get_extra_info("peercert"))

@@ -1,4 +1,8 @@
-"""Read responses as browsers do, where aiohttp's parser is stricter or less careful."""
+"""Read responses as browsers do, where aiohttp's parser is stricter or less careful.
+
+No option of aiohttp replaces this module. Without it, downloads fail at servers that send odd status lines, headers or chunks,
+lose the bytes before a broken connection, and take a reset for the end of a file.
+"""
 
 import asyncio
 import contextlib

@@ -1,42 +1,35 @@
-"""Find the links in the HTML of an index page, in linear time."""
+"""Find the links in the HTML of an index page."""
 
-import html
 import re
+import string
+from collections import deque
 from collections.abc import AsyncIterator
+from html.parser import HTMLParser
 from typing import NamedTuple
 
+from ariacluster.domain.errors import ListingFailed
 from ariacluster_node.system.concurrency import in_turns
 
-MAX_TEXT_BYTES = 2_048
-"""The most bytes of a link's content that are searched for its text. Icons in SVG may come before the text."""
+CHUNK_CHARS = 16 * 1024
+"""The characters that are parsed at once, which takes a few milliseconds."""
 
-# HTML is split with a regex whose matches each take bounded time. `html.parser` takes quadratic time for some pages,
-# and is several times slower for all.
-_TOKEN = re.compile(
-    rb"""<(?P<tag>a|base|link)\s(?P<attributes>(?:
-            [^<>=]{1,16384}+ | =\s{0,99}+(?:"[^"]{0,16384}+"|'[^']{0,16384}+'|(?!["'])[^\s<>]{0,16384}+)
-        ){1,48}+)>
-        (?:(?P<text>[^<]{0,1024}+)</a>
-            (?:\ {1,99}+\d\d-\w{3}-\d{4}\ \d\d:\d\d\ {1,99}+(?P<size>\d{1,18})\r?\n)?  # nginx
-        )?
-    | <(?P<boundary>/?(?:address|footer|header|nav|pre|table|ul|hr|p))(?=[\s/>])
-    | (?P<skipped><!--(?!-?>)|<script\b) | .[^<]{0,65536}+""",
-    re.IGNORECASE | re.VERBOSE | re.DOTALL,
-)
-_HREF = re.compile(rb"""(?:^|\s)href\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|(\S++))""", re.IGNORECASE)
-_REL_NEXT = re.compile(rb"""(?:^|\s)rel\s*+=\s*+(?:["'][\w ]{0,99}?)?\bnext\b""", re.IGNORECASE)
-_ENTITY = re.compile(r"&#?\w{1,32};")
-"""Matches an HTML entity in an attribute. The semicolon is required, because `&copy` without it is part of a query there."""
-_END_OF_ANCHOR = re.compile(rb"</?a[\s>]", re.IGNORECASE)
-_TAG = re.compile(rb"<[^<>]*+>?")
+MAX_TEXT_CHARS = 2_048
+"""The characters that are kept of the text in a link, and of that after it."""
 
-_FRAME = (b"address", b"footer", b"header", b"nav")
+MAX_TAG_CHARS = 1024 * 1024
+"""The longest tag or comment. The parser reads each in one step, which must not hold up the node for seconds."""
+
+_NGINX_SIZE = re.compile(r" +\d\d-\w{3}-\d{4} \d\d:\d\d +(\d{1,18})\r?\n", re.ASCII)
+"""Matches the date and size that follow a link in nginx's index pages."""
+
+_FRAME = frozenset({"address", "footer", "header", "nav"})
+_BOUNDARIES = _FRAME | {"hr", "p", "pre", "table", "ul"}
 
 
 class Anchor(NamedTuple):
     """An HTML tag with an `href`, and its position on the page."""
 
-    tag: bytes
+    tag: str
     """The tag's name: `a`, `base` or `link`."""
     href: str
     text: str
@@ -55,42 +48,77 @@ class Anchor(NamedTuple):
 
 
 async def anchors_in(body: bytes) -> AsyncIterator[Anchor]:
-    """Yield the links of an HTML page in their order, except those in comments and scripts."""
-    skip_to = b""
-    section = frame_depth = 0
-    is_in_table = False
-    async for token in in_turns(_TOKEN.finditer(body)):
-        if skip_to:
-            if skip_to in token[0].lower():
-                skip_to = b""
-        elif token["skipped"]:
-            skip_to = b"-->" if token[0] == b"<!--" else b"</script"
-        elif token["boundary"]:
-            boundary = token["boundary"].lower()
-            section += 1
-            if boundary.removeprefix(b"/") in (b"pre", b"table"):
-                is_in_table = not boundary.startswith(b"/")
-            elif boundary in _FRAME:
-                frame_depth += 1
-            elif boundary[1:] in _FRAME:
-                frame_depth = max(frame_depth - 1, 0)
-        elif token["attributes"] and (found := _HREF.search(token["attributes"])):
-            href = b"".join(found.groups(b"")).strip().decode(errors="surrogateescape")
-            yield Anchor(
-                tag=token["tag"].lower(),
-                href=_ENTITY.sub(lambda entity: html.unescape(entity[0]), href),
-                text=_text_of(token),
-                size=int(token["size"]) if token["size"] else None,
-                is_next=bool(_REL_NEXT.search(token["attributes"])),
-                section=section,
-                is_in_table=is_in_table,
-                is_in_frame=frame_depth > 0,
-            )
+    """Yield the links of an HTML page in their order, except those in comments and scripts. Raises `ListingFailed`."""
+    parser, page = _Parser(), body.decode(errors="surrogateescape")
+    try:
+        async for start in in_turns(range(0, len(page), CHUNK_CHARS)):
+            parser.feed_chunk(page[start : start + CHUNK_CHARS])
+            while len(parser.anchors) > 1:  # The text and size of the last link may be in the next chunk.
+                yield parser.anchors.popleft()
+        parser.close()
+    except ValueError:  # The library raises it, too, for a character reference with thousands of digits.
+        raise ListingFailed("listing.malformed") from None
+    for anchor in parser.anchors:
+        yield anchor
 
 
-def _text_of(token: re.Match[bytes]) -> str:
-    if (text := token["text"]) is None:
-        start = token.end()
-        end = _END_OF_ANCHOR.search(token.string, start, start + MAX_TEXT_BYTES)
-        text = _TAG.sub(b"", token.string[start : end.start() if end else start + MAX_TEXT_BYTES])
-    return html.unescape(text.decode(errors="surrogateescape")).strip()
+class _Parser(HTMLParser):
+    """Collects the links of a page in `anchors`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.anchors: deque[Anchor] = deque()
+        self._section = 0
+        self._frame_depth = 0
+        self._is_in_table = False
+        self._is_in_script = False
+        self._waiting_chars = 0
+        """The characters that were fed since the parser last got further."""
+        self._in_link: str | None = None
+        """The text of the last link so far; None after its end."""
+        self._after_link: str | None = None
+        """The text since the end of the last link; None once another tag has followed."""
+
+    def feed_chunk(self, chunk: str) -> None:
+        """Parse the next part of the page. Raises `ValueError` if a tag is too long."""
+        before = self.getpos()
+        self.feed(chunk)
+        self._waiting_chars = self._waiting_chars + len(chunk) if self.getpos() == before else 0
+        if self._waiting_chars > MAX_TAG_CHARS and not self._is_in_script:
+            raise ValueError
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self._pass(tag, is_start=True)
+        if tag not in ("a", "base", "link"):
+            return
+        fields = dict(reversed(attrs))  # Of repeated attributes, the first counts.
+        if (href := fields.get("href")) is not None:
+            is_next = "next" in (fields.get("rel") or "").lower().split()
+            place = self._section, self._is_in_table, self._frame_depth > 0
+            self.anchors.append(Anchor(tag, href.strip(string.whitespace), "", None, is_next, *place))
+        self._in_link = "" if tag == "a" and href is not None else None
+
+    def handle_endtag(self, tag: str) -> None:
+        self._pass(tag, is_start=False)
+        if tag == "a" and self._in_link is not None:
+            self._in_link, self._after_link = None, ""
+
+    def handle_data(self, data: str) -> None:
+        if self._in_link is not None and len(self._in_link) < MAX_TEXT_CHARS:
+            self._in_link = (self._in_link + data)[:MAX_TEXT_CHARS]
+            self.anchors[-1] = self.anchors[-1]._replace(text=self._in_link.strip())
+        elif self._after_link is not None:
+            self._after_link = (self._after_link + data)[:MAX_TEXT_CHARS]
+            if size := _NGINX_SIZE.match(self._after_link):
+                self.anchors[-1] = self.anchors[-1]._replace(size=int(size[1]))
+
+    def _pass(self, tag: str, *, is_start: bool) -> None:
+        """Note the place on the page that begins or ends with this tag."""
+        self._after_link = None
+        self._is_in_script = is_start and tag in ("script", "style")
+        if tag in _BOUNDARIES:
+            self._section += 1
+        if tag in ("pre", "table"):
+            self._is_in_table = is_start
+        elif tag in _FRAME:
+            self._frame_depth = max(self._frame_depth + (1 if is_start else -1), 0)

@@ -1,4 +1,8 @@
-"""List FTP folders with MLSD (RFC 3659, section 7), or else with LIST in the format of Unix or Windows."""
+"""List FTP folders with MLSD (RFC 3659, section 7), or else with LIST in the format of Unix or Windows.
+
+No library does this here. `ftplib` blocks, and reads no LIST. Clients such as aioftp open their own connections, which would
+bypass the gateway's address check and its proxies.
+"""
 
 import asyncio
 import re

@@ -586,9 +586,9 @@ def _skipping_rest(folder: Folder) -> Iterator[None]:
 
 async def _targets(page: Page, links: PageLinks) -> AsyncIterator[tuple[Anchor, Target]]:
     async for anchor in anchors_in(page.body):
-        if anchor.tag == b"base":
+        if anchor.tag == "base":
             links.set_base(anchor.href)
-        elif anchor.tag == b"a":
+        elif anchor.tag == "a":
             yield anchor, links.target_of(anchor.href, anchor.text, anchor.size)
         else:
             yield anchor, None

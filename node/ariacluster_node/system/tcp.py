@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from asyncio import sslproto
+from collections.abc import Callable
 from typing import Any
 
 from ariacluster.host import sockets
@@ -31,10 +31,8 @@ class WakeThreshold:
 
     def expect(self, missing: int) -> None:
         """Note that at least `missing` more bytes will come. Call this after each read, and with 0 at the end."""
-        # The gateway makes TLS read less at once if it has many connections. A higher threshold would leave bytes behind.
-        most = min(WAKE_BYTES, getattr(sslproto.SSLProtocol, "max_size", WAKE_BYTES))
         # Up to one TLS record may have left the kernel without being decrypted yet.
-        count = max(1, min(most, missing - TLS_RECORD_BYTES))
+        count = max(1, min(WAKE_BYTES, missing - TLS_RECORD_BYTES))
         if count == self._count or self._socket is None:
             return
         self._count = count
@@ -42,6 +40,37 @@ class WakeThreshold:
         if self._timer:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(WAKE_S, self.expect, 0) if count > 1 else None
+
+
+class _LimitedReads(asyncio.BufferedProtocol):
+    """Passes everything on to another protocol, but lets the transport fill only a part of that one's buffer."""
+
+    def __init__(self, inner: asyncio.BufferedProtocol, most: Callable[[], int]) -> None:
+        self._inner, self._most = inner, most
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return memoryview(self._inner.get_buffer(sizehint))[: self._most()]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._inner.buffer_updated(nbytes)
+
+    def eof_received(self) -> bool | None:
+        return self._inner.eof_received()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._inner.connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        self._inner.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._inner.resume_writing()
+
+
+def limit_reads(below_tls: asyncio.Transport, most: Callable[[], int]) -> None:
+    """Let a connection on which TLS has been started receive at most `most()` bytes at once."""
+    if isinstance(tls := below_tls.get_protocol(), asyncio.BufferedProtocol):  # A lost connection has no protocol.
+        below_tls.set_protocol(_LimitedReads(tls, most))
 
 
 async def dial(host: str, port: int) -> socket.socket:

@@ -87,7 +87,8 @@ async def test_completion_offers_tasks_that_allow_the_action(api: ServedApi) -> 
 
 
 async def test_completion_is_silent_on_errors(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert offered("node drain ") == offered("show ") == []
+    for line in ("node drain ", "show "):
+        assert await asyncio.to_thread(offered, line) == []
     api.faults = [b"<html>", Overloaded("Too much."), None]
     for _ in range(3):
         assert await asked("node drain ", api) == []

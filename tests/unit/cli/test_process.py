@@ -266,28 +266,20 @@ async def test_ascii_terminal_gets_fallback_characters(site: ServedSite, api: Se
     assert json.loads(ran.out)[0]["name"] == "日本", "JSON has a way to say it all the same"
 
 
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs lazy imports")
 @pytest.mark.parametrize(
     ("arguments", "slow"),
     [
-        (["--help"], {"asyncio", "msgspec", "rich.console", "importlib.metadata"}),
-        (["status"], {"aiohttp", "pydantic", "importlib.metadata"}),
+        (["--help"], {"asyncio", "aiohttp", "pydantic", "rich.console", "importlib.metadata"}),
+        (["status"], {"aiohttp.web", "pydantic", "importlib.metadata"}),
+        (["ls", "--limit", "5", "--status", "failed", "-o", "json"], {"pydantic", "psutil", "tomlkit"}),
     ],
 )
 async def test_command_does_not_import_slow_modules(api: ServedApi, arguments: list[str], slow: set[str]) -> None:
-    script = (
-        "import sys; from ariacluster.cli.main import main; "
-        f"code = main({arguments}); print(code, sorted({slow} & set(sys.modules)), file=sys.stderr)"
-    )
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-c",
-        script,
-        stdout=asyncio.subprocess.DEVNULL,
-        stderr=asyncio.subprocess.PIPE,
-        env={**os.environ, "ARIACLUSTER_URL": api.url},
-    )
+    process = await launch(*arguments, url=api.url, environ={"PYTHONPROFILEIMPORTTIME": "1"})
     _, err = await process.communicate()
-    assert err == b"0 []\n"
+    imported = {line.rpartition("|")[2].strip() for line in err.decode().splitlines()}
+    assert (process.returncode, "typer.core" in imported, imported & slow) == (0, True, set())
 
 
 async def test_exit_codes() -> None:

@@ -126,7 +126,7 @@ async def test_here_is_the_node_that_gets_the_request(site: ServedSite) -> None:
 
 async def test_here_is_the_machine_of_the_command(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     beta, own = (await site.add("beta")).me, set[str]()
-    monkeypatch.setattr("ariacluster.protocol.allowed_networks.is_this_machine", own.__contains__)
+    monkeypatch.setattr("ariacluster.cli.task_options.is_this_machine", own.__contains__)
     ran = await run("add", URL, "--deliver-to", "here")
     assert ran.code == 2 and "No node of the cluster stores files on this machine" in ran.err
     own.add(beta.address)

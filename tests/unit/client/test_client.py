@@ -273,7 +273,8 @@ async def test_response_above_the_limit_is_refused(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(transport, "MAX_RESPONSE_BYTES", 1_000)
     async with await asyncio.start_server(respond, "127.0.0.1") as server:
         with pytest.raises(NotReached):
-            await transport.Transport(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", 10).call("GET", "/")
+            async with transport.Transport(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", 10) as sender:
+                await sender.call("GET", "/")
 
 
 async def test_action_outlasts_the_deadline_while_the_node_answers() -> None:

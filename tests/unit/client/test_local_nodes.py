@@ -57,7 +57,7 @@ def test_data_folder_counts_only_while_its_node_runs(tmp_path: Path, monkeypatch
     monkeypatch.setenv("ARIACLUSTER_DATA", str(tmp_path))
     (tmp_path / "owner-token").write_text(token := os.urandom(8).hex())
     with local_nodes.registered_in(tmp_path, node(8010), token):
-        assert [local_nodes.owner_token("127.0.0.1", "127.0.0.1", port) for port in (8010, 8011)] == [token, ""]
+        assert [local_nodes.owner_access(f"http://127.0.0.1:{port}")[1] for port in (8010, 8011)] == [token, ""]
         with registered(node(8010)):
             assert local_nodes.running() == [node(8010)]
     assert local_nodes.running() == [], "although the files are there, and a process has that id"

@@ -17,7 +17,6 @@ from ariacluster.domain.file_names import fit, name_after_redirect, name_from_he
         ('ATTACHMENT; FILENAME = "disk.iso" ; size=5', "disk.iso"),
         ('filename="disk.iso"', "disk.iso"),
         ('inline; foo=bar; filename="disk.iso"', "disk.iso"),
-        ('attachment; name="disk.iso"', "disk.iso"),
         ("attachment; filename=My Holiday.zip", "My Holiday.zip"),
         ('attachment; filename="a;b.zip"', "a;b.zip"),
         (r'attachment; filename="a \"b\".zip"', 'a "b".zip'),
@@ -25,15 +24,10 @@ from ariacluster.domain.file_names import fit, name_after_redirect, name_from_he
         ("attachment; filename='disk.iso'", "disk.iso"),
         ('attachment; filename="文件 résumé.pdf"', "文件 résumé.pdf"),
         ("attachment; filename=文件.pdf", "文件.pdf"),
-        ('attachment; filename="文件.pdf"'.encode("gb2312"), "文件.pdf"),
-        ('attachment; filename="Grüße.zip"'.encode("latin-1"), "Grüße.zip"),
         ('attachment; filename="%E6%96%87%E4%BB%B6.pdf"', "文件.pdf"),
         ('attachment; filename="100% sure %20.txt"', "100% sure  .txt"),
-        ('attachment; filename="Informação.pdf"'.encode("latin-1"), "Informação.pdf"),
         ('attachment; filename="The "Best" Song.mp3"; size="5"', 'The "Best" Song.mp3'),
         ('attachment; filename=""disk.iso""', "disk.iso"),
-        ('attachment filename="disk.iso"', "disk.iso"),
-        ("attachment: filename=disk.iso", "disk.iso"),
         ("attachment; filename=disk.iso, attachment; filename=disk.iso", "disk.iso"),
         ('attachment; filename="%FF.txt"', "%FF.txt"),
         ('attachment; filename="=?UTF-8?B?R3LDtsOfZS56aXA=?="', "Größe.zip"),
@@ -56,8 +50,10 @@ from ariacluster.domain.file_names import fit, name_after_redirect, name_from_he
         (r'attachment; filename="..\..\disk.iso"', "disk.iso"),
         (r'attachment; filename="files\\disk.iso"', "disk.iso"),
         (r"attachment; filename=files\disk.iso", "disk.iso"),
-        (r'attachment; filename="f\oo.html"', "foo.html"),
         (r'attachment; filename="Ada\'s \(1\).zip"', "Ada's (1).zip"),
+        ("attachment; filename*=UTF-8''a%2520b.zip", "a%20b.zip"),
+        ("attachment; filename=a(1).zip", "a(1).zip"),
+        (b"attachment; filename=\"Gr\xfc\xdfe.zip\"; filename*=UTF-8''Gr%C3%BC%C3%9Fe.zip", "Grüße.zip"),
         ('attachment; filename=""', ""),
         ('attachment; filename=".."', ""),
         ("attachment", ""),
@@ -66,6 +62,27 @@ from ariacluster.domain.file_names import fit, name_after_redirect, name_from_he
 )
 def test_name_is_that_of_a_browser(header: str | bytes, name: str) -> None:
     assert name_from_header(header if isinstance(header, bytes) else header.encode()) == name
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        'attachment; filename="文件.pdf"'.encode("gb2312"),
+        'attachment; filename="Grüße.zip"'.encode("latin-1"),
+        'attachment; filename="Informação.pdf"'.encode("latin-1"),
+        'attachment; filename="Gr\N{REPLACEMENT CHARACTER}e.zip"'.encode(),
+        b'attachment; filename="=?UTF-8?Q?Gr=F6=DFe.zip?="',
+        b'attachment; filename="=?nonsense?Q?Gr=F6=DFe.zip?="',
+        b"attachment; filename*=idna''%ff",
+        b"attachment; filename*=a; filename*0=b; filename*" + b"9" * 5_000 + b"=c",
+        b'attachment; name="disk.iso"',
+        b'attachment filename="disk.iso"',
+        b"attachment: filename=disk.iso",
+    ],
+    ids=lambda header: repr(header[:50]),
+)
+def test_unreadable_header_gives_no_name(header: bytes) -> None:
+    assert name_from_header(header) == ""
 
 
 @pytest.mark.parametrize(
@@ -89,6 +106,7 @@ def test_long_name_is_cut_before_its_extension(name: str, limit: int, cut: str) 
 def test_any_header_gives_one_usable_file_name(header: bytes) -> None:
     name = name_from_header(header)
     assert "/" not in name
+    assert "\N{REPLACEMENT CHARACTER}" not in name
     assert name not in (".", "..")
     assert len(name.encode()) <= 255
     assert to_file_name(name) == name

@@ -40,9 +40,9 @@ def seconds(name: str) -> int:
     return int(datetime.fromisoformat(FILES[name][0]).timestamp())
 
 
-@pytest.fixture(params=[zip_archive.ZIP64_FROM, 12], ids=["small", "Zip64"])
+@pytest.fixture(params=[zipfile.ZIP64_LIMIT, 12], ids=["small", "Zip64"])
 async def archive(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(zip_archive, "ZIP64_FROM", request.param)
+    monkeypatch.setattr(zipfile, "ZIP64_LIMIT", request.param)
     rows = [ManifestFile(name=name, size=len(name.encode()), modified=seconds(name) * 10**9) for name in FILES]
 
     def open_file(number: int) -> Any:

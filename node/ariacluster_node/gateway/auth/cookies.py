@@ -1,6 +1,7 @@
 """Keep the cookies that servers set during a download. Section numbers refer to RFC 6265.
 
-The jars of aiohttp and of the standard library change or drop cookies that browsers return, and take quadratic time for paths.
+The jars of aiohttp and of the standard library can't replace this one. They change or drop cookies that browsers return, such
+as those of a NAS with `Domain=nas`, and take quadratic time for paths.
 """
 
 import math
