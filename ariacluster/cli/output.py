@@ -5,19 +5,21 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
-from typing import Any, Protocol, TextIO
+from typing import Any, Literal, Protocol, TextIO
 
 import msgspec
 from rich.console import Console
 from rich.text import Text
 
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.safe_text import hide_secrets, json_safe, plain
 from ariacluster.cli.tables_and_bars import wrap_words
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, NoLeader
 from ariacluster.protocol.error_documents import problem_of
+
+OutputFormat = Literal["table", "json", "ndjson"]
+"""`table` is for people. For scripts, `json` prints one document, and `ndjson` prints one object per line."""
 
 PIPE_WIDTH = 10_000
 """Cells per line when printing to a pipe or file, so that nothing is cut."""

@@ -1,7 +1,7 @@
 """The Typer classes and decorators that all commands share: global options, the layout of the help, and lazy loading."""
 
 # The node's program uses this module, too, but runs no command of the client.
-__lazy_modules__ = ["ariacluster.cli.command_runner", "ariacluster.cli.output", "ariacluster.client.client"]
+__lazy_modules__ = ["ariacluster.cli.command_runner", "ariacluster.client.client"]
 
 import importlib
 import inspect
@@ -17,8 +17,7 @@ import typer.main
 from typer.core import TyperCommand, TyperGroup
 
 from ariacluster.cli.command_runner import connect, run_command
-from ariacluster.cli.output import Output
-from ariacluster.cli.output_format import OutputFormat
+from ariacluster.cli.output import Output, OutputFormat
 from ariacluster.cli.plain_values import WithPlainValues
 from ariacluster.cli.safe_text import hide_secrets
 from ariacluster.cli.suggestions import suggest

@@ -1,6 +1,7 @@
 """HTTP requests to a node, with retries."""
 
 import asyncio
+import io
 import random
 import re
 import ssl
@@ -360,7 +361,7 @@ class Transport:
                     method,
                     URL(str(base.with_user(None)).rstrip("/") + path, encoded=True),
                     headers={**self._standard_headers(base, owner_token), **self.extra_headers, **headers},
-                    data=body,
+                    data=io.BytesIO(body) if body else None,
                     allow_redirects=False,
                 )
             except aiohttp.ClientConnectorCertificateError as error:

@@ -13,8 +13,7 @@ from rich.text import Text
 
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.node_options import ConfigOption, given_settings, with_node_options
-from ariacluster.cli.output import Output
-from ariacluster.cli.output_format import OutputFormat
+from ariacluster.cli.output import Output, OutputFormat
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Icon, indent_wrapped
 from ariacluster.cli.typer_setup import PROGRAM_NAME_VARIABLE, CommandWithSections, program

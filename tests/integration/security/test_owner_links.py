@@ -150,7 +150,7 @@ async def test_permission_survives_a_restart_and_the_token_does_not(tmp_path: Pa
     async def start() -> str:
         await node.start(*FLAGS, env=environment)
         await node.ready()
-        return await asyncio.to_thread(local_nodes.owner_token, "127.0.0.1", "127.0.0.1", node.port)
+        return (await asyncio.to_thread(local_nodes.owner_access, f"http://127.0.0.1:{node.port}"))[1]
 
     async with origin.serving() as server:
         try:
