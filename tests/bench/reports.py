@@ -96,7 +96,7 @@ def traffic(server: Server) -> tuple[int, int]:
 async def measure(way: str, seconds: float) -> Cost:
     site = FakeSite()
     [leader] = await site.up("a")
-    site.clock.monotonic = time.monotonic  # type: ignore[method-assign]
+    site.clock.monotonic = time.monotonic
     for number in range(NODES):
         name = BusyNode(number).id
         certificate = identity_of(name).certificate
@@ -127,7 +127,7 @@ async def measure(way: str, seconds: float) -> Cost:
             received += 1
             original_update(report)
 
-        leader.node_status.update = count  # type: ignore[method-assign]
+        leader.node_status.update = count
         came, went = traffic(server)
         cpu, began = time.process_time(), time.monotonic()
         await asyncio.sleep(seconds)

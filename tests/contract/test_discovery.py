@@ -65,7 +65,7 @@ async def test_nodes_discover_each_other_in_any_start_order(make: Make) -> None:
         await discovery.start(own)
     for own, discovery in zip(nodes, discoveries, strict=True):
         others = [n for n in nodes if n is not own]
-        await until(lambda d=discovery, o=others: of(d, *o) == o)  # type: ignore[misc]
+        await until(lambda d=discovery, o=others: of(d, *o) == o)
 
 
 async def test_update_keeps_the_node_id(make: Make) -> None:

@@ -7,6 +7,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.protocol.routes import OUTGOING
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
 from tests.support.fakes.notification_sender import FakeNotificationSender, webhook
 
@@ -48,8 +49,10 @@ async def test_email_is_sent() -> None:
 
 async def test_services_of_this_machine_are_refused() -> None:
     async with webhook() as (address, texts), AppriseSender(allow_local=False).open() as send:
-        with pytest.raises(Unavailable, match="--allow-local"):
-            await send(f"http://{address.replace('127.0.0.1', 'localhost')}/hook", "hello")
+        for scheme in ("http", "json", "ntfy"):
+            for host in ("localhost", "127.0.0.1"):
+                with pytest.raises(Unavailable, match="--allow-local"):
+                    await send(f"{scheme}://{address.replace('127.0.0.1', host)}/hook", "hello")
     assert texts == []
 
 
@@ -95,3 +98,35 @@ async def test_login_that_accepts_the_repeated_message_is_an_error(scheme: str) 
     async with RawTestServer(ask_for_login) as server, AppriseSender(allow_local=True).open() as send:
         with pytest.raises(Unavailable, match="redirect"):
             await send(f"{scheme}://127.0.0.1:{server.port}/hook", "done")
+
+
+async def test_service_gets_its_request_with_the_mark_of_a_node() -> None:
+    seen = []
+
+    async def accept(request):
+        seen.append(
+            (request.raw_path, request.host, request.headers.get("X-Gotify-Key"), request.headers.get(OUTGOING))
+        )
+        return web.Response()
+
+    async with RawTestServer(accept) as server, AppriseSender(allow_local=True).open() as send:
+        await send(f"gotify://localhost:{server.port}/a%20b/token", "done")
+        assert seen == [("/a%20b/message", f"localhost:{server.port}", "token", "1")]
+
+
+@pytest.mark.parametrize("url", ["ntfy://my-topic", "gotifys://push.invalid/token"])
+async def test_service_with_tls_is_reached_only_through_tls(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = []
+
+    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        lines.append((await reader.readuntil(b"\r\n\r\n")).split()[:2])
+        writer.write(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+        writer.close()
+
+    async with await asyncio.start_server(refuse, "127.0.0.1") as proxy:
+        for name in ("http_proxy", "https_proxy"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
+        async with AppriseSender(allow_local=False).open() as send:
+            with pytest.raises(Unavailable, match="unreachable"):
+                await send(url, "done")
+    assert lines == [[b"CONNECT", b"ntfy.sh:443" if url.startswith("ntfy") else b"push.invalid:443"]]

@@ -110,7 +110,7 @@ async def bench(
 
 
 def spec(*urls: str, **fields: object) -> TaskSpec:
-    return TaskSpec(urls=urls, **fields)  # type: ignore[arg-type]
+    return TaskSpec(urls=urls, **fields)
 
 
 async def test_probe_returns_size_and_validator(bench: Bench) -> None:

@@ -272,7 +272,7 @@ async def test_slow_reader_still_reports_and_gets_fewer_overviews(
         transport.pause_reading()
         for number in range(1, 51):
             await slow.send_bytes(encode(ReportFrame(StatusReport(node="b" * 8, cpu=float(number)), watching=True)))
-            await until(lambda n=number: node.node_status._reports.get("b" * 8, (StatusReport(node=""),))[0].cpu == n)  # type: ignore[misc]
+            await until(lambda n=number: node.node_status._reports.get("b" * 8, (StatusReport(node=""),))[0].cpu == n)
             await turns()
         assert 0 < overviews < 50
         transport.resume_reading()
@@ -341,7 +341,7 @@ async def test_invalid_overview_closes_the_stream(
 
     async def odd(line: LeaderStream) -> Overview:
         await asyncio.sleep(0.01)
-        return Overview(nodes="seven")  # type: ignore[arg-type]
+        return Overview(nodes="seven")
 
     monkeypatch.setattr(LeaderStream, "next", odd)
     async with stream_to(node, urlsplit(url).netloc) as stream:

@@ -317,7 +317,7 @@ def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:
         assert not [node for node in situation.views if situation.could_take(node, task)], (
             "it waits although a node is free"
         )
-    assert len({(type(one), one.task, one.attempt) for one in decided}) == len(decided)  # type: ignore[union-attr]
+    assert len({(type(one), one.task, one.attempt) for one in decided}) == len(decided)
     moved = Counter(one.task for one in decided if isinstance(one, Move))
     assert not moved or max(moved.values()) == 1, "moved back and forth"
 

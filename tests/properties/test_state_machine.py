@@ -106,7 +106,7 @@ def check_superseded_attempts(witness: Witness) -> None:
         for command in proposal.commands
         if not isinstance(command, CompleteEarlier)
         and (attempt := getattr(command, "attempt", None)) is not None
-        and (row := witness.state.tasks.get(command.task)) is not None  # type: ignore[union-attr]
+        and (row := witness.state.tasks.get(command.task)) is not None
         and attempt < row.attempt
     ]
     before = dict(witness.state.tasks)

@@ -34,5 +34,5 @@ async def lie(request: web.Request, task: Task, *_: Any) -> web.Response:
 
 
 if __name__ == "__main__":
-    files._respond = lie  # type: ignore[assignment]
+    files._respond = lie
     main()

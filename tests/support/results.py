@@ -103,7 +103,7 @@ class Recorder:
 
     def _keep_logs(self, report: pytest.TestReport, folder: Path) -> None:
         # The logs of shared nodes lie outside of the test's own folder, so all that have changed since its start are kept.
-        temporary = self._config._tmp_path_factory.getbasetemp()  # type: ignore[attr-defined]
+        temporary = self._config._tmp_path_factory.getbasetemp()
         if worker := getattr(report, "worker_id", ""):
             temporary /= f"popen-{worker}"
         for parent, _, names in os.walk(temporary):

@@ -58,7 +58,7 @@ class Visitor:
             self.scripts.append(code)
             return send(code, timeout=timeout)
 
-        client.run_javascript = record  # type: ignore[method-assign]
+        client.run_javascript = record
 
     async def go(self, path: str) -> None:
         """Go to another page of the web app, like a click on a link."""
@@ -82,7 +82,7 @@ class Visitor:
             await arrived.wait()
             await handle(frame)
 
-        self.store.handle = handle_later  # type: ignore[method-assign]
+        self.store.handle = handle_later
         try:
             yield
         finally:

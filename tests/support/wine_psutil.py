@@ -15,4 +15,4 @@ if sys.platform == "win32":
         return list(wine_sockets.list_tcp_sockets())
 
     # Wine's table of sockets lacks their processes. To read it, Wine may also stop all its programs for many seconds.
-    psutil.net_connections = _list_tcp_sockets  # type: ignore[assignment]
+    psutil.net_connections = _list_tcp_sockets

@@ -21,7 +21,7 @@ if sys.platform == "win32":
     # Wine 8 aborts a program that calls this function. Without it, `shutil` copies files by itself.
     del _winapi.CopyFile2
     # Wine 8 also aborts on some queries of WMI. Without this module, `platform` asks in other ways.
-    sys.modules["_wmi"] = None  # type: ignore[assignment]
+    sys.modules["_wmi"] = None
 
     def _read_without_stat(_loader: object, path: str) -> bytes:
         file = os.open(path, os.O_RDONLY | os.O_BINARY)

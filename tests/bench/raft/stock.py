@@ -24,7 +24,7 @@ TICK_S = 0.05
 """The library's default wait for messages, which doesn't count as a pause."""
 
 
-class Counter(SyncObj):  # type: ignore[misc]  # the library has no types
+class Counter(SyncObj):  # the library has no types
     """Counts, and holds rows."""
 
     def __init__(self, me: str | None, others: list[str], conf: SyncObjConf) -> None:
@@ -33,11 +33,11 @@ class Counter(SyncObj):  # type: ignore[misc]  # the library has no types
         self.counted = 0
         self.rows: dict[int, Any] = {}
 
-    @replicated  # type: ignore[untyped-decorator]
+    @replicated
     def put(self, payload: bytes) -> None:
         self.counted += 1
 
-    @replicated  # type: ignore[untyped-decorator]
+    @replicated
     def fill(self, first: int) -> None:
         for number in range(first, first + FILL_ROWS):
             self.rows[number] = msgspec.to_builtins(task(number))

@@ -49,7 +49,7 @@ async def test_slow_answer_of_logind_is_not_the_end(tmp_path: Path, monkeypatch:
     async with stand_in.system_bus(tmp_path) as logind:
         monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", logind.address)
         await logind.start()
-        async with background_tasks(watch_sleep(asyncio.Event().wait, lambda: None)):  # type: ignore[arg-type]
+        async with background_tasks(watch_sleep(asyncio.Event().wait, lambda: None)):
             await logind.ignore_request()
             await logind.grant_lock()
 

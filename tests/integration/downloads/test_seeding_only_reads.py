@@ -123,4 +123,4 @@ async def test_aria2_leaves_changed_files_alone_although_a_peer_has_the_original
         for shape in ("single", "folder", "padded"):
             alone = torrents[shape, "missing"]
             async with libtorrent_peer(alone, tmp_path / "peer") as peer:
-                await until(lambda peer=peer: peer.is_complete, "the peer has the files")  # type: ignore[misc]
+                await until(lambda peer=peer: peer.is_complete, "the peer has the files")

@@ -617,7 +617,7 @@ async def test_cluster_commits_during_a_flood_of_garbage(tmp_path: Path) -> None
         for name in "bc":
             node = Watched(tmp_path, name, addresses={"a": nodes[0].address})
             await stack.enter_async_context(node.running())
-            await with_retries(lambda me=name: nodes[0].line.ask("change", "add_voter", me, 2.0))  # type: ignore[misc]
+            await with_retries(lambda me=name: nodes[0].line.ask("change", "add_voter", me, 2.0))
             nodes.append(node)
         files_before = [psutil.Process(node.process.pid).num_fds() for node in nodes]
         committed: list[float] = []

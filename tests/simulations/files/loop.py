@@ -69,7 +69,7 @@ def numbered_hash(self: Any) -> int:
     """Hash an object by a number that its loop gives it. The default is its address, so the order of a set would vary."""
     if not hasattr(self, "_number"):
         self._number = next(cast(VirtualLoop, getattr(self, "_loop", None) or asyncio.get_running_loop()).numbers)
-    return self._number  # type: ignore[no-any-return]
+    return self._number
 
 
 class _Future(asyncio.Future[Any]):
@@ -116,7 +116,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             task.add_done_callback(process.tasks.pop)
         return task
 
-    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:
         future: asyncio.Future[T] = self.create_future()
         process = PROCESS.get()
 

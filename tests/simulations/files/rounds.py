@@ -85,7 +85,7 @@ class Round(Timeline):
 
     async def _play_until_broken(self) -> None:
         playing = asyncio.create_task(self._play())
-        await asyncio.wait([playing, self._broken], return_when=asyncio.FIRST_COMPLETED)  # type: ignore[type-var]
+        await asyncio.wait([playing, self._broken], return_when=asyncio.FIRST_COMPLETED)
         for machine in self._cluster.machines.values():
             machine.is_lost = True
             machine.kill()

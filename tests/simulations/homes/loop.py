@@ -27,7 +27,7 @@ class SleepingLoop(VirtualLoop):
     def time(self) -> float:
         return self.now - getattr(PROCESS.get(), "slept_s", 0.0)
 
-    def call_at(self, when: float, callback: Callable[..., Any], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
+    def call_at(self, when: float, callback: Callable[..., Any], *args: Any, context: Context | None = None) -> Any:
         offset = self.now - self.time() + 1e-6  # beyond rounding errors
         return super().call_at(when + offset, callback, *args, context=context)
 

@@ -193,7 +193,7 @@ class HomeNode(Node):
         self.api: web.Server | None = None
         """Started for the first command that a user runs."""
         self.is_leaving = False
-        self.peers = self._peer_client = Peers(self)  # type: ignore[assignment]
+        self.peers = self._peer_client = Peers(self)
         self.peers.unreachable = cast(Any, self)
         self.downloader = machine.new_downloader(self)
         self._node_id, self._admission, self._peer_addresses = machine.id, cast(Any, None), PeerAddresses()
@@ -329,7 +329,7 @@ async def watch_sleep(before_sleep: Callable[[], Any], after_wake: Callable[[], 
 
 
 def current_node() -> HomeNode:
-    return cast(Any, PROCESS.get())._on_kill.__self__  # type: ignore[no-any-return]
+    return cast(Any, PROCESS.get())._on_kill.__self__
 
 
 class _Clock:
@@ -340,7 +340,7 @@ class _Clock:
         return int(time.time() * 1000)
 
     def monotonic(self) -> float:
-        return cast(Any, asyncio.get_running_loop()).now - self._process.slept_s  # type: ignore[no-any-return]
+        return cast(Any, asyncio.get_running_loop()).now - self._process.slept_s
 
     boot_time = now
 

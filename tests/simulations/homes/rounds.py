@@ -321,7 +321,7 @@ class Round(Timeline):
 
     async def _play_until_broken(self) -> None:
         playing, watching = asyncio.create_task(self._play()), asyncio.create_task(self._watch())
-        await asyncio.wait([playing, watching, self._broken], return_when=asyncio.FIRST_COMPLETED)  # type: ignore[type-var]
+        await asyncio.wait([playing, watching, self._broken], return_when=asyncio.FIRST_COMPLETED)
         for machine in self.machines.values():
             machine.crash()
         for task in (playing, watching):

@@ -77,7 +77,7 @@ class BusySite:
         self.state = self.nodes[0].replica.state
         self._random = random.Random(7)
         for node in self.nodes:  # the finished files are on no disk, so a check would report them as missing
-            node.folder_reconciler.refresh = AsyncMock()  # type: ignore[method-assign]
+            node.folder_reconciler.refresh = AsyncMock()
 
     def ids(self, *states: str) -> list[str]:
         """Return the ids of the tasks in these states, the oldest first."""

@@ -459,7 +459,7 @@ def _expected_event(command: TaskCommand, change: Change) -> tuple[str, str] | N
         case Start() if before and before.state is D:
             return None  # only the size is new
         case _:
-            word = PAST[command.__struct_config__.tag]  # type: ignore[index]
+            word = PAST[command.__struct_config__.tag]
     if after and (failure := connection_failure(after)):
         is_known_outage = word == "attempt_failed" and failure.since < failure.at
         if is_known_outage or word in ("assigned", "released"):

@@ -106,7 +106,7 @@ class Network:
     def steps(self) -> list[Callable[[], None]]:
         """Return the possible next steps, in a deterministic order."""
         found: list[Callable[[], None]] = [
-            lambda dial=dial: self._open(dial)  # type: ignore[misc]
+            lambda dial=dial: self._open(dial)
             for dial in self.dials
             if not self._is_cut(dial.host, dial.address.rpartition(":")[0])
         ]

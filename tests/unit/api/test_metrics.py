@@ -53,7 +53,7 @@ def read(families: Iterable[object]) -> dict[str, float]:
     return {
         sample.name + "".join(f" {value}" for value in sample.labels.values()): sample.value
         for family in families
-        for sample in family.samples  # type: ignore[attr-defined]
+        for sample in family.samples
     }
 
 
@@ -95,7 +95,7 @@ async def test_openmetrics_format_is_supported(url: str) -> None:
     status, kind, text = await get(f"{url}/metrics", "application/openmetrics-text; version=1.0.0")
     assert (status, kind.split(";")[0]) == (200, "application/openmetrics-text")
     assert text.endswith("# EOF\n")
-    assert read(open_metrics.text_string_to_metric_families(text))["ariacluster_leader"] == 1  # type: ignore[no-untyped-call]
+    assert read(open_metrics.text_string_to_metric_families(text))["ariacluster_leader"] == 1
 
 
 async def test_node_without_a_leader_is_ready_if_none_is_required(site: FakeSite, url: str) -> None:

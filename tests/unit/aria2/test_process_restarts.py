@@ -36,7 +36,7 @@ class FakeAria2Process(Aria2Process):
 
     def __init__(self) -> None:
         self.fake_rpc, self.fake_process = FakeAria2Process.Rpc(), FakeAria2Process.Process()
-        super().__init__(self.fake_process, self.fake_rpc, "1.37.0")  # type: ignore[arg-type]
+        super().__init__(self.fake_process, self.fake_rpc, "1.37.0")
         self.ended: list[bool] = []
 
     async def end(self, *, gently: bool = True) -> None:

@@ -9,7 +9,7 @@ from datetime import timedelta
 import msgspec
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import TestServer
+from aiohttp.test_utils import RawTestServer, TestServer
 
 from ariacluster.client import transport
 from ariacluster.client.client import NodeClient
@@ -292,3 +292,35 @@ async def test_action_outlasts_the_deadline_while_the_node_answers() -> None:
     app.router.add_route("*", "/{path:.*}", respond)
     async with TestServer(app) as server, NodeClient(str(server.make_url("")), deadline=2 * SHORT) as client:
         assert await client.remove("abcd") == "removed"
+
+
+@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
+async def test_request_whose_connection_breaks_is_sent_only_once(method: str) -> None:
+    heads = []
+
+    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            heads.append(await reader.readuntil(b"\r\n\r\n"))
+
+    async with await asyncio.start_server(hang_up, "127.0.0.1") as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with transport.Transport(url, 10) as sender:
+            with pytest.raises(NotReached):
+                await sender.call(method, "/", idempotent=False)
+    assert len(heads) == 1
+
+
+async def test_requests_share_no_cookies_and_a_token_replaces_the_login_in_the_url() -> None:
+    seen = []
+
+    async def respond(request: web.BaseRequest) -> web.Response:
+        seen.append((request.raw_path, request.headers.get("Authorization"), request.headers.get("Cookie")))
+        return web.Response(headers={"Set-Cookie": "a=b", "Link": f'</base/tasks?q={"a%2B" * 3_000}>; rel="next"'})
+
+    async with RawTestServer(respond) as server:
+        url = f"http://ada:%E2%82%AC@localhost:{server.port}/base"
+        async with transport.Transport(url, 10) as sender:
+            assert sender.next_page(await sender.call("GET", "/a%2Fb")) == f"/tasks?q={'a%2B' * 3_000}"
+            sender.token = "secret"
+            await sender.call("GET", "/")
+    assert seen == [("/base/a%2Fb", "Basic YWRhOuKCrA==", None), ("/base/", "Bearer secret", None)]

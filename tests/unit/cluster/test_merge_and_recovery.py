@@ -271,7 +271,7 @@ async def test_node_that_admits_another_while_joining_stays(world: World, monkey
         join_requests += 1
         assert alone.local_node.leaving, "no more nodes are admitted"
         await alone.local_node.update_membership(single_node=False)
-        return await real(*args, **options)  # type: ignore[arg-type]
+        return await real(*args, **options)
 
     monkeypatch.setattr(alone.cluster_merge, "_request_join", late)
     wait_for_merge = leaving(alone)
@@ -955,7 +955,7 @@ async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> Non
         assert failed_attempts < 50, "it tries for ever, and nothing else on the loop can run"
         return await real(commands)
 
-    arriving.replica.propose = propose  # type: ignore[method-assign,assignment]
+    arriving.replica.propose = propose
     await asyncio.wait_for(arriving.cluster_merge.import_state(), guard())
     assert {T, V} <= set(arriving.replica.state.tasks)
     assert arriving.replica.import_done

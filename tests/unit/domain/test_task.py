@@ -100,5 +100,5 @@ def test_priorities_are_ordered() -> None:
 
 def test_tasks_are_frozen() -> None:
     with pytest.raises(AttributeError):
-        TaskSpec(urls=()).dir = "x"  # type: ignore[misc]
+        TaskSpec(urls=()).dir = "x"
     assert msgspec.structs.replace(TaskSpec(urls=()), dir="x").dir == "x"

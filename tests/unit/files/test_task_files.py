@@ -154,7 +154,7 @@ async def test_copy_waits_for_its_path_and_then_arrives(site: FakeSite) -> None:
         await fetch(task, copy)
         tries.append(task.id)
 
-    fetcher.fetch = counted  # type: ignore[method-assign]
+    fetcher.fetch = counted
     async with background_tasks(node.folder_reconciler.run()):
         await until(lambda: bool(tries))
         waiting = node.task_actions.show(A)

@@ -65,3 +65,14 @@ async def test_unzip_restores_exact_times_in_another_zone(archive: Path, tmp_pat
     environ = os.environ | {"TZ": "Asia/Tokyo", "LC_ALL": "C.UTF-8"}
     await asyncio.to_thread(lambda: subprocess.run(["unzip", "-q", archive], cwd=tmp_path, env=environ, check=True))
     assert [(tmp_path / name).stat().st_mtime for name in FILES] == list(map(seconds, FILES))
+
+
+async def test_length_is_exact_on_both_sides_of_the_limit_for_zip64(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(zipfile, "ZIP64_LIMIT", 100)
+    monkeypatch.setattr(zipfile, "ZIP_FILECOUNT_LIMIT", 2)
+    for size in range(90, 105):
+        for names in (["a" * size], ["b", "a" * size], ["c", "b", "a" * size]):
+            rows = [ManifestFile(name=name, size=len(name), modified=0) for name in names]
+            files = dict(enumerate(rows))
+            length, blocks = await zip_archive.zip_files(files, lambda number, rows=rows: OpenFile(rows[number]), "UTC")
+            assert sum([len(block) async for block in blocks]) == length

@@ -40,7 +40,7 @@ def proposals(node: SiteNode) -> list[Command]:
         made.extend(commands)
         return await propose(commands, timeout=timeout)
 
-    node.replica.propose = noted  # type: ignore[method-assign]
+    node.replica.propose = noted
     return made
 
 
@@ -53,11 +53,11 @@ async def ticks(node: SiteNode, count: int = 5) -> None:
         seen += 1
         lead(leads)
 
-    node.node_status.set_leading = counted  # type: ignore[method-assign]
+    node.node_status.set_leading = counted
     try:
         await until(lambda: seen > count)
     finally:
-        node.node_status.set_leading = lead  # type: ignore[method-assign]
+        node.node_status.set_leading = lead
 
 
 async def test_only_leader_assigns_and_never_twice(site: FakeSite) -> None:
@@ -227,7 +227,7 @@ async def test_superseded_assignment_is_not_an_error(site: FakeSite) -> None:
             await propose([Pause(A)])
         return await propose(commands, timeout=timeout)
 
-    leader.replica.propose = late  # type: ignore[method-assign]
+    leader.replica.propose = late
     site.report_from("a")
     await propose([Submit(A, SPEC)])
     await until(lambda: overtaken)

@@ -31,7 +31,7 @@ def test_every_command_has_a_handler_and_a_unique_tag() -> None:
     handled = [*task_handlers.HANDLERS, *file_handlers.HANDLERS, *state_machine.HANDLERS]
     assert (kinds, len(kinds)) == (set(handled), len(handled))
     assert set(task_handlers.HANDLERS) <= set(TaskCommand.__args__) <= kinds - (set(state_machine.HANDLERS) - {Submit})
-    assert len({msgspec.inspect.type_info(kind).tag for kind in kinds}) == len(kinds)  # type: ignore[attr-defined]
+    assert len({msgspec.inspect.type_info(kind).tag for kind in kinds}) == len(kinds)
 
 
 def test_full_decision_fits_one_log_entry() -> None:
@@ -70,7 +70,7 @@ def test_unknown_command_is_not_decoded() -> None:
     [
         Cancel("half a character \ud800"),
         Start("t", 1, 2**64),
-        Cancel(7),  # type: ignore[arg-type]
+        Cancel(7),
     ],
 )
 def test_undecodable_command_is_not_proposed(command: Command) -> None:

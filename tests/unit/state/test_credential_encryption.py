@@ -49,7 +49,7 @@ async def test_secrets_are_encrypted_in_state(site: FakeSite, node: SiteNode) ->
         proposed.append(payload)
         await real(payload, timeout=timeout)
 
-    node.consensus.propose = propose  # type: ignore[method-assign]
+    node.consensus.propose = propose
     task = await node.submit(CREATE, "key")
     assert (await node.submit(CREATE, "key")).id == task.id, "encryption is deterministic, so it is a repeat"
     await node.task_actions.edit(task.id, TaskPatch(headers=["Cookie: s3cret-cookie", "A: s3cret-cookie"], dir="x"))

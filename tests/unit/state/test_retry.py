@@ -281,7 +281,7 @@ def test_retry_after_is_honored_up_to_a_day(wanted: int, waits: int) -> None:
 
 def test_short_retry_after_still_backs_off() -> None:
     waits = [
-        next_attempt(task(*n * [failure(THROTTLED)]), failure(THROTTLED), True, 0.5, 1_000).not_before - 10_000  # type: ignore[union-attr]
+        next_attempt(task(*n * [failure(THROTTLED)]), failure(THROTTLED), True, 0.5, 1_000).not_before - 10_000
         for n in range(4)
     ]
     assert waits == [2_000, 4_000, 8_000, 16_000]

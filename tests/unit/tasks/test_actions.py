@@ -350,7 +350,7 @@ async def test_superseded_move_is_repeated(site: FakeSite, node: SiteNode, monke
     async def overtaken(command: object) -> None:
         if late:
             await site.commit(late.pop())
-        await change(command)  # type: ignore[arg-type]
+        await change(command)
 
     monkeypatch.setattr(node.replica, "change", overtaken)
     assert (await node.task_actions.move(A, b)).attempt == 2
@@ -369,7 +369,7 @@ async def test_superseded_move_is_repeated(site: FakeSite, node: SiteNode, monke
 )
 async def test_too_large_task_is_not_moved(site: FakeSite, node: SiteNode, text: list[object], words: str) -> None:
     site.report_from("a", "b")
-    await site.commit(Submit(A, SPEC), *text)  # type: ignore[arg-type]
+    await site.commit(Submit(A, SPEC), *text)
     with pytest.raises(Conflict, match=words):
         await node.task_actions.move(A, site.nodes["b"].me)
     assert node.task(A).attempt == 0

@@ -36,7 +36,7 @@ METALINK = b"""<metalink xmlns="urn:ietf:params:xml:ns:metalink">
 
 
 def upload(data: bytes = TORRENT, **fields: object) -> TaskCreate:
-    return TaskCreate(torrent=base64.b64encode(data).decode(), **fields)  # type: ignore[arg-type]
+    return TaskCreate(torrent=base64.b64encode(data).decode(), **fields)
 
 
 def digest(data: bytes) -> str:
@@ -106,7 +106,7 @@ async def test_size_counts_selected_files(site: FakeSite, node: SiteNode) -> Non
     assert task.total_bytes == 301
 
     async def counted(wanted: str | None, **fields: object) -> int:
-        patch = TaskPatch(options={"select-file": wanted}, **fields)  # type: ignore[arg-type]
+        patch = TaskPatch(options={"select-file": wanted}, **fields)
         return (await node.task_actions.edit(task.id, patch)).total_bytes
 
     await site.commit(Assign(task.id, 1, me, "why"), Start(task.id, 1, 16384))

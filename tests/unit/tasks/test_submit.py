@@ -26,7 +26,7 @@ def node(site: FakeSite, request: pytest.FixtureRequest) -> SiteNode:
 
 
 def creates(count: int, **fields: object) -> list[TaskCreate]:
-    return [TaskCreate(url=f"{URL}?{number}", **fields) for number in range(count)]  # type: ignore[arg-type]
+    return [TaskCreate(url=f"{URL}?{number}", **fields) for number in range(count)]
 
 
 def row(node: SiteNode, task_id: str | None) -> Task:
@@ -305,7 +305,7 @@ async def test_concurrent_edits_are_both_kept(site: FakeSite, node: SiteNode, mo
             answers.append(command)
             await other.submissions.edit(task_id, TaskPatch(dir="films"))
             await site.commit(RecordLeader(node.me.id, 9))
-        await real(command)  # type: ignore[arg-type]
+        await real(command)
 
     monkeypatch.setattr(node.replica, "change", crossed)
     await node.submissions.edit(task_id, TaskPatch(priority="high"))

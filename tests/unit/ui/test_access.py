@@ -46,7 +46,7 @@ def confirm(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
 
 def join_result(outcome: str) -> JoinResource:
     sentence = {"sentences": [f"It says {outcome}."], "sentence_codes": [""], "sentence_values": [{}]}
-    return JoinResource(outcome=outcome, command=f"ariacluster allow {CODE}", **sentence)  # type: ignore[arg-type]
+    return JoinResource(outcome=outcome, command=f"ariacluster allow {CODE}", **sentence)
 
 
 def test_dashboard_names_few_newcomers_and_shows_the_own_code_only_next_to_a_cluster() -> None:

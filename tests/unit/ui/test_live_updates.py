@@ -56,7 +56,7 @@ def publisher(store: Store) -> Publisher:
 
 @pytest.fixture
 def tab(publisher: Publisher, client: FakeClient) -> Tab:
-    tab = publisher.add_tab(client)  # type: ignore[arg-type]
+    tab = publisher.add_tab(client)
     tab.topics = frozenset({NODE_STATS, FASTEST})
     return tab
 

@@ -97,7 +97,7 @@ async def test_files_are_refused_if_aria2_starts_while_they_are_listed(site: Fak
         stage.busy.add(task_id)
         return await list_files(task_id)
 
-    stage.source.storage.partial_source = overtaken  # type: ignore[method-assign]
+    stage.source.storage.partial_source = overtaken
     await stage.refuses(NotReady)
 
 

@@ -296,7 +296,7 @@ async def test_transfer_ends_after_partial_is_deleted(site: FakeSite, peers: Fak
         tried += discard_existing
         return await open_folder(task_id, discard_existing=discard_existing, dir=dir)
 
-    target.storage.open = counted  # type: ignore[method-assign]
+    target.storage.open = counted
     async with working(source, target):
         await begun(site, source)
         target.storage.refusal = "The disk is full."
@@ -321,7 +321,7 @@ async def test_slow_network_does_not_abandon_transfer(
             await asyncio.sleep(0.06)  # longer than the timeout in total
         return await read(member, ref, number, offset, length)
 
-    peers.read_data = slow  # type: ignore[method-assign]
+    peers.read_data = slow
     async with working(source, target):
         await begun(site, source, data=b"0123456789" * 20)
         await site.commit(hand(A, target))
@@ -341,7 +341,7 @@ async def test_two_transfers_run_and_others_wait(
         await go.wait()
         return await read(member, ref, number, offset, length)
 
-    peers.read_data = held  # type: ignore[method-assign]
+    peers.read_data = held
     await site.commit(SetNodeLimits(source.me.id, NodeLimits(slots=3)))
     async with working(source, target):
         for task_id in (A, B, C):
@@ -365,7 +365,7 @@ async def test_slow_listing_is_awaited_until_the_source_is_lost(site: FakeSite, 
         await listed.wait()
         return await describe(task_id)
 
-    source.storage.partial_source = describe_slowly  # type: ignore[method-assign]
+    source.storage.partial_source = describe_slowly
     async with working(source, target):
         await begun(site, source)
         await site.commit(hand(A, target))

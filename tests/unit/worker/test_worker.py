@@ -102,11 +102,11 @@ async def rounds(node: SiteNode, count: int = 3) -> None:
         seen += 1
         return await poll()
 
-    node.downloader.poll = counted  # type: ignore[method-assign]
+    node.downloader.poll = counted
     try:
         await until(lambda: seen > count)
     finally:
-        node.downloader.poll = poll  # type: ignore[method-assign]
+        node.downloader.poll = poll
 
 
 async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> None:
@@ -298,11 +298,11 @@ async def test_crash_before_commit_is_repaired_from_receipt(site: FakeSite) -> N
 
     async with working(node):
         await downloading(site, node)
-        node.replica.propose = mute  # type: ignore[method-assign,assignment]
+        node.replica.propose = mute
         whole(node, A)
         await until(lambda: refused and A in node.storage.receipts)
     assert node.status_of(A)() == "downloading"
-    node.replica.propose = propose  # type: ignore[method-assign]
+    node.replica.propose = propose
     node.downloader.crash()
     node.downloader.restart()
     node.renewed_worker()
@@ -477,7 +477,7 @@ async def test_name_that_the_system_forbids_is_left_to_another_node(site: FakeSi
     async def refuse(jobs: Sequence[Job]) -> list[AriaClusterError | None]:
         return [ForbiddenName("engine.metalink_magnet") for _ in jobs]
 
-    node.downloader.add_all = refuse  # type: ignore[method-assign]
+    node.downloader.add_all = refuse
     async with working(node):
         await site.commit(*given(A, node))
         await until(lambda: bool(node.task(A).failures))
@@ -633,7 +633,7 @@ async def test_worker_continues_after_aria2_error(site: FakeSite) -> None:
             return [Unavailable("aria2 has just died") for _ in jobs]
         return await add_all(jobs)
 
-    node.downloader.add_all = broken  # type: ignore[method-assign]
+    node.downloader.add_all = broken
     async with background_tasks(node.worker.run()):
         await site.commit(*given(A, node), Register(node.me))
         await until(lambda: node.status_of(A)() == "downloading")
@@ -814,12 +814,12 @@ async def test_one_error_does_not_stop_round(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node, A)
         await downloading(site, node, B)
-        node.storage.discard_all = refused  # type: ignore[method-assign]
+        node.storage.discard_all = refused
         await site.commit(Cancel(A), Cancel(B))
         await until(lambda: B not in node.storage.staging)
         await downloading(site, node, C)
         assert A in node.storage.staging
-        node.storage.discard_all = discard_all  # type: ignore[method-assign]
+        node.storage.discard_all = discard_all
         await until(lambda: A not in node.storage.staging)
 
 
@@ -1049,7 +1049,7 @@ async def test_task_reassigned_during_round_is_not_started(site: FakeSite) -> No
             await site.commit(Move(A, 2, other.me.id, ""), Move(B, 2, other.me.id, ""))
         return await open_folder(task_id, discard_existing=discard_existing, dir=dir)
 
-    node.storage.open = slow  # type: ignore[method-assign]
+    node.storage.open = slow
     async with working(node):
         await site.commit(*given(A, node), *given(B, node))
         await until(lambda: not node.storage.staging and node.task(B).attempt == 2)
@@ -1239,7 +1239,7 @@ async def test_task_that_ends_while_publishing_keeps_files(site: FakeSite, word:
             await site.commit(word(A))
         return receipts
 
-    node.storage.publish_all = slow  # type: ignore[method-assign]
+    node.storage.publish_all = slow
     async with working(node):
         await site.commit(*given(A, node), *given(B, node))
         await until(lambda: len(node.downloader.jobs) == 2)
@@ -1284,12 +1284,12 @@ async def test_failed_publication_is_explained_and_repeated(site: FakeSite, monk
                 node.storage.content_hashes[request.task_id] = request.content_hash
             return [Unavailable("The folder may not be written.") for _ in requests]
 
-        node.storage.publish_all = refused  # type: ignore[method-assign]
+        node.storage.publish_all = refused
         whole(node, A)
         await until(lambda: node.status_of(A)() == "pending")
         assert node.task(A).reason == "The folder may not be written."
         assert not node.downloader.jobs, "others get the slot"
-        node.storage.publish_all = publish_all  # type: ignore[method-assign]
+        node.storage.publish_all = publish_all
         await until(lambda: node.status_of(A)() == "completed")
     assert len(node.downloader.added) == 1
 
@@ -1310,13 +1310,13 @@ async def test_file_in_use_makes_the_download_wait_and_costs_no_attempt(
                 node.storage.content_hashes[request.task_id] = request.content_hash
             return [in_use for _ in requests]
 
-        node.storage.publish_all = refused  # type: ignore[method-assign]
+        node.storage.publish_all = refused
         whole(node, A)
         await until(lambda: bool(node.task(A).failures))
         task = node.task(A)
         assert (task.state, task.reason, task.failed_attempts) == (TaskState.PENDING, in_use.message, 0)
         assert task.failures[0].kind is FailureKind.IN_USE
-        node.storage.publish_all = publish_all  # type: ignore[method-assign]
+        node.storage.publish_all = publish_all
         await until(lambda: node.status_of(A)() == "completed")
     assert len(node.downloader.added) == 1
 

@@ -74,7 +74,7 @@ async def stranger() -> AsyncIterator[Stranger]:
 
     def switch_off() -> None:
         # Removing the records is not enough, because zeroconf still sends the answers that it has queued.
-        zeroconf.zeroconf.async_send = lambda *args, **kwargs: None  # type: ignore[method-assign]
+        zeroconf.zeroconf.async_send = lambda *args, **kwargs: None
 
     try:
         yield Stranger(report, switch_off)

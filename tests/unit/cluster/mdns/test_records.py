@@ -158,4 +158,4 @@ UNTELLABLE: list[dict[str, object]] = [
 def test_invalid_node_is_not_announced(bad: dict[str, object]) -> None:
     whole: dict[str, object] = {"node_id": ID, "node_name": "n", "cluster_name": "c", "address": "10.0.0.1", "port": 1}
     with pytest.raises(InvalidInput):
-        to_txt(NodeInfo(**(whole | bad)))  # type: ignore[arg-type]
+        to_txt(NodeInfo(**(whole | bad)))

@@ -293,7 +293,7 @@ def test_commit_beyond_the_end_or_backwards_is_refused(disk: PowerDisk) -> None:
         ([[entry(1), entry(3)]], "holds entry 3 after 1"),
         ([[["new", 1]]], "cannot read"),
     ):
-        records = [record_bytes(change, 1, 9, count) for count, change in enumerate(changes, 1)]  # type: ignore[arg-type]
+        records = [record_bytes(change, 1, 9, count) for count, change in enumerate(changes, 1)]
         disk.put(name_of(1), head + b"".join(records))
         with pytest.raises(StartFailed, match=text):
             opened(disk)
