@@ -10,9 +10,9 @@ import sys
 
 if sys.version_info >= (3, 15):
     # These modules of structlog import rich for tracebacks that the node never prints. Lazily, they load little of it.
-    # All other imports stay eager: later they would block the event loop, or load files that an upgrade has replaced.
-    _mode = sys.get_lazy_imports()
     sys.set_lazy_imports("all")
     importlib.import_module("structlog.dev")
     importlib.import_module("structlog.tracebacks")
-    sys.set_lazy_imports(_mode)
+    # Other imports are eager, even on Windows, where the node runs in the process of `ariacluster up`. Later, they would block
+    # the event loop, or load files that an upgrade has replaced.
+    sys.set_lazy_imports("normal")

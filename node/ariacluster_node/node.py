@@ -1,4 +1,4 @@
-"""Start and stop one node: open its folders, ports, aria2 and consensus, and run the services of `wiring/core.py` on them."""
+"""Start and stop one node: open its folders, ports, aria2 and consensus, and run the services of `wiring/` on them."""
 
 import asyncio
 import contextlib

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-PRODUCT = ("ariacluster", "node/ariacluster_node", "ui/ariacluster_ui")
+PRODUCT = ("ariacluster", "node/ariacluster_node", "ui/ariacluster_ui", "scripts/demos", "scripts/quick_start.py")
 
 MAX_LINE_LENGTH = 120
 MAX_LINES = 800
