@@ -1,6 +1,7 @@
 """Shell completion: the `autocompletion` callbacks that ask a node for the names of downloads, nodes, tags and tokens."""
 
 import asyncio
+import importlib
 import os
 import re
 from collections.abc import Iterable, Sequence
@@ -123,6 +124,7 @@ async def _ask(url_option: str | None, path: str) -> Any:
     """Return the JSON at `path` of the configured node, else of the one on this machine, else of one with a saved login."""
     named, token = configured_url(url_option, os.environ), configured_token(os.environ)
     url = named or local_url()
+    importlib.import_module("aiohttp.connector")  # On a slow machine, a lazy import would use up the time limit.
     async with Transport(url, TIMEOUT_S, token=token) as transport, asyncio.timeout(TIMEOUT_S):
         if not token:
             transport.url, owner_token = await asyncio.to_thread(local_nodes.owner_access, url)

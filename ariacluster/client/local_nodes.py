@@ -128,8 +128,10 @@ def owner_access(url: str) -> tuple[str, str]:
     of a node of this user on this machine, it is returned with an empty token.
     """
     parts, addresses = urlsplit(url), []
+    default_port = 443 if parts.scheme == "https" else 80
     with contextlib.suppress(OSError, ValueError):
-        addresses = socket.getaddrinfo(parts.hostname, parts.port, type=socket.SOCK_DGRAM) if _running() else []
+        if _running():
+            addresses = socket.getaddrinfo(parts.hostname, parts.port or default_port, type=socket.SOCK_DGRAM)
     for family, kind, _, _, target in addresses:
         with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
             probe.connect(target)  # Connecting a UDP socket sends nothing, but chooses the source address.

@@ -182,22 +182,12 @@ class Transport:
     async def __aenter__(self) -> Self:
         if self.url.startswith("https:"):
             self._tls = await asyncio.to_thread(system_tls_context)
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, force_close=True, use_dns_cache=False, ssl=self._tls or True),
-            cookie_jar=aiohttp.DummyCookieJar(),  # The web app sends the requests of all its visitors through one client.
-            middlewares=[_without_hidden_retry],
-            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
-            skip_auto_headers=["Accept-Encoding", "Content-Type"],
-            auto_decompress=False,
-            read_bufsize=READ_SIZE,
-            max_field_size=MAX_HEADER_BYTES,
-        )
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._session.close()
+        pass
 
     async def read[T](self, path: str, model: type[T]) -> T:
         """Send a GET request, and decode the JSON response as `model`."""
@@ -354,15 +344,17 @@ class Transport:
 
         Raises `ConnectFailed`, `OSError`, or `aiohttp.ClientError` if the response is malformed or ends too early.
         """
-        async with self._quota(path):
+        async with self._quota(path), self._new_session() as session:
             try:
-                base, owner_token = await self._base_and_owner_token()
-                response = await self._session.request(
+                named = URL(self.url)
+                host, owner_token = await self._host_and_owner_token(named)
+                response = await session.request(
                     method,
-                    URL(str(base.with_user(None)).rstrip("/") + path, encoded=True),
-                    headers={**self._standard_headers(base, owner_token), **self.extra_headers, **headers},
+                    URL(str(named.with_user(None).with_host(host)).rstrip("/") + path, encoded=True),
+                    headers={**self._standard_headers(named, owner_token), **self.extra_headers, **headers},
                     data=io.BytesIO(body) if body else None,
                     allow_redirects=False,
+                    server_hostname=named.raw_host,
                 )
             except aiohttp.ClientConnectorCertificateError as error:
                 reason = getattr(error.certificate_error, "verify_message", "").rstrip(".")
@@ -376,25 +368,44 @@ class Transport:
             async with response:
                 yield response
 
-    async def _base_and_owner_token(self) -> tuple[URL, str]:
-        """Return the URL to connect to, and the owner token if that leads to this user's node on this machine."""
+    def _new_session(self) -> aiohttp.ClientSession:
+        """Return a session for one request. So no cookie or connection passes between the visitors of the web app."""
+        return aiohttp.ClientSession(
+            connector=self._new_connector(),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            middlewares=[_without_hidden_retry],
+            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
+            skip_auto_headers=["Accept-Encoding", "Content-Type"],
+            auto_decompress=False,
+            read_bufsize=READ_SIZE,
+            max_field_size=MAX_HEADER_BYTES,
+        )
+
+    def _new_connector(self) -> aiohttp.BaseConnector:
+        return aiohttp.TCPConnector(force_close=True, ssl=self._tls or True)
+
+    async def _host_and_owner_token(self, named: URL) -> tuple[str, str]:
+        """Return the host to connect to, and the owner token if that is this user's node on this machine.
+
+        The host is then the node's IP address, because a name such as `localhost` may also lead to another program.
+        """
         if not self._as_owner:
-            return URL(self.url), ""
+            return named.host or "", ""
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             url, token = await asyncio.to_thread(local_nodes.owner_access, self.url)
-        return URL(url), token
+        return URL(url).host or "", token
 
-    def _standard_headers(self, base: URL, owner_token: str) -> dict[str, str]:
+    def _standard_headers(self, named: URL, owner_token: str) -> dict[str, str]:
         headers = {
             # The header must not name the interface of a link-local address.
-            "Host": re.sub("%[^]]*", "", base.host_port_subcomponent or ""),
+            "Host": re.sub("%[^]]*", "", named.host_port_subcomponent or ""),
             "Accept": "application/json",
             "User-Agent": f"ariacluster/{__version__}",
             routes.CLIENT: self._client_name,
             routes.OWNER_TOKEN: owner_token,
         }
-        if base.user or base.password:
-            headers["Authorization"] = aiohttp.encode_basic_auth(base.user or "", base.password or "")
+        if named.user or named.password:
+            headers["Authorization"] = aiohttp.encode_basic_auth(named.user or "", named.password or "")
         return {name: value for name, value in headers.items() if value} | bearer_header(self.token)
 
     def _error_from(self, response: Response) -> AriaClusterError:

@@ -2,20 +2,21 @@
 
 import asyncio
 import io
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from functools import cache
 from typing import Any, cast
 from unittest.mock import patch
-from urllib.parse import urlsplit
 
+import aiohttp
 from aiohttp import web
+from aiohttp.client_proto import ResponseHandler
 
-from ariacluster.cli import command_runner, main
+from ariacluster.cli import main, typer_setup
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.typer_setup import Invocation
 from ariacluster.client.client import NodeClient
-from ariacluster.client.transport import ConnectFailed, Transport
+from ariacluster.client.transport import ConnectFailed
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.api.request_guard import RequestGuard
@@ -32,7 +33,7 @@ async def run_command(arguments: Sequence[str], on_line: Callable[[str], None]) 
     invocation.output = Output("ndjson", stream, stream)
     cast(Any, invocation).client = lambda **_: NodeClient(f"http://{LOCALHOST}")
     # The program would run the command on a loop of its own.
-    with patch.object(command_runner, "run_command", return_value=0) as started:
+    with patch.object(typer_setup, "run_command", return_value=0) as started:
         _program()(args=list(arguments), obj=invocation, standalone_mode=False)
     try:
         return await started.call_args.args[0]() or 0
@@ -41,21 +42,20 @@ async def run_command(arguments: Sequence[str], on_line: Callable[[str], None]) 
         return exit_code(error)
 
 
-@asynccontextmanager
-async def connect(transport: Transport) -> AsyncIterator[tuple[asyncio.StreamReader, Any]]:
-    """Replaces `Transport._connect`."""
-    own, address = current_node(), urlsplit(transport.url).netloc
-    try:
-        node = await own.peers.reach(own.wiring.me.api_address if address == LOCALHOST else address, 1)
-    except Unavailable:
-        raise ConnectFailed("client.refused") from None
-    if node.api is None:
-        node.api = await _start_api(node)
-    connection = _Connection(node, node.api())
-    try:
-        yield connection.reader, connection
-    finally:
-        connection.hang_up()
+class Connector(aiohttp.BaseConnector):
+    """Replaces the connector of `Transport`."""
+
+    async def _create_connection(self, req: aiohttp.ClientRequest, traces: Any, timeout: Any) -> ResponseHandler:
+        own, address = current_node(), req.url.authority
+        try:
+            node = await own.peers.reach(own.wiring.me.api_address if address == LOCALHOST else address, 1)
+        except Unavailable:
+            raise ConnectFailed("client.refused") from None
+        if node.api is None:
+            node.api = await _start_api(node)
+        parser = ResponseHandler(asyncio.get_running_loop())
+        parser.connection_made(_ClientEnd(node, node.api(), parser))
+        return parser
 
 
 async def _start_api(node: HomeNode) -> web.Server:
@@ -66,22 +66,35 @@ async def _start_api(node: HomeNode) -> web.Server:
     return runner.server
 
 
-class _Connection:
+class _ClientEnd(asyncio.Transport):
     """The client's end of a connection. The node handles each event in its own process, so not while it sleeps."""
 
-    def __init__(self, node: HomeNode, protocol: asyncio.Protocol) -> None:
-        self.reader = asyncio.StreamReader()
-        self._node, self._protocol = node, protocol
-        self._server_end = _ServerEnd(self.reader)
+    def __init__(self, node: HomeNode, protocol: asyncio.Protocol, parser: ResponseHandler) -> None:
+        super().__init__()
+        self._node, self._protocol, self._parser = node, protocol, parser
+        self._context = copy_context()
+        self._is_closed = False
+        self._server_end = _ServerEnd(self)
         self._pass(protocol.connection_made, self._server_end)
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: Any) -> None:
         if data:
-            self._pass(self._protocol.data_received, data)
+            self._pass(self._protocol.data_received, bytes(data))
 
-    def hang_up(self) -> None:
-        self._server_end.close()
-        self._pass(self._protocol.connection_lost, None)
+    def receive(self, data: bytes) -> None:
+        if not self._is_closed:
+            self._parser.data_received(data)
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            self._pass(self._protocol.connection_lost, None)
+            self._node.home.loop.call_soon(self._parser.connection_lost, None, context=self._context)
+
+    abort = close
+
+    def is_closing(self) -> bool:
+        return self._is_closed
 
     def _pass(self, event: Callable[[Any], None], argument: object) -> None:
         if self._node.process.is_alive:
@@ -89,23 +102,20 @@ class _Connection:
 
 
 class _ServerEnd(asyncio.Transport):
-    def __init__(self, reader: asyncio.StreamReader) -> None:
+    def __init__(self, client: _ClientEnd) -> None:
         super().__init__({"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 8000)})
-        self._reader = reader
-        self._is_closed = False
+        self._client = client
 
     def write(self, data: Any) -> None:
-        if not self._is_closed:
-            self._reader.feed_data(bytes(data))
+        self._client.receive(bytes(data))
 
     def close(self) -> None:
-        self._is_closed = True
-        self._reader.feed_eof()
+        self._client.close()
 
     abort = close
 
     def is_closing(self) -> bool:
-        return self._is_closed
+        return self._client.is_closing()
 
     def get_write_buffer_size(self) -> int:
         return 0

@@ -55,7 +55,7 @@ class Year(Round):
     def _simulate(self, patch: pytest.MonkeyPatch) -> None:
         super()._simulate(patch)
         patch.delenv("COLUMNS", raising=False)  # The command line would wrap its messages.
-        patch.setattr(Transport, "_connect", command_line.connect)
+        patch.setattr(Transport, "_new_connector", lambda _: command_line.Connector(force_close=True))
         patch.setattr(random, "uniform", random.Random(self.seed).uniform)  # the jitter of the client
         patch.setattr(file_locations, "MIN_FOLLOWED_BYTES", SHARD_BYTES)
         patch.setattr(os, "statvfs", _statvfs)

@@ -24,6 +24,7 @@ def check_admission(state: ClusterState, command: Admit, at: int) -> Outcome:
 
 
 def duplicate_id(node: str) -> Refusal:
+    """Return the refusal for a node that has the id of a member, but another certificate."""
     return Refusal("conflict", message("join.duplicate_id", id=node))
 
 
