@@ -1,24 +1,27 @@
-"""Options and arguments whose valid texts and numbers are converted by msgspec.
+"""Options and arguments that read texts, choices and numbers without pydantic.
 
 Typer imports pydantic to convert even an option that is not given. That would make every command a third slower, and a node
-9 MB larger. Typer still gets all paths and all invalid values, so its checks and its error messages apply.
+9 MB larger. Its errors wouldn't name the wrong value either.
 """
 
-from typing import Any
+from typing import Any, Literal, get_args, get_origin
 
-import msgspec
+import typer
 from typer.core import TyperArgument, TyperOption
+
+_NUMBERS = {int: "a whole number", float: "a number"}
 
 
 class _PlainValues:
     """The conversion that options and arguments share."""
 
     def process_value(self: Any, ctx: Any, value: Any) -> Any:
-        """Return the value for the command's function."""
-        try:
-            plain = _converted(self, value)
-        except ValueError:
+        """Return the value for the command's function. Raises `typer.BadParameter`."""
+        kind = self.type_descriptor.validation_annotation
+        is_plain = value is None or kind in (str, list[str], *_NUMBERS) or get_origin(kind) is Literal
+        if not is_plain or (self.required and self.value_is_missing(value)):
             return super().process_value(ctx, value)  # type: ignore[misc]
+        plain = None if value is None else _converted(value, kind, self.min)
         return self.callback(ctx, self, plain) if self.callback else plain
 
 
@@ -48,14 +51,15 @@ def _copy_of(parameter: TyperOption | TyperArgument) -> Any:
     return copy
 
 
-def _converted(parameter: TyperOption | TyperArgument, value: Any) -> Any:
-    """Return the value in the parameter's type. Raises `ValueError` if Typer must judge it."""
-    if parameter.required and parameter.value_is_missing(value):
-        raise ValueError
-    if value is None:
-        return None
-    kind: Any = parameter.type_descriptor.validation_annotation
-    converted = msgspec.convert(value, kind, strict=False)
-    if parameter.max is not None or (parameter.min is not None and converted < parameter.min):
-        raise ValueError
+def _converted(value: Any, kind: Any, least: float | None) -> Any:
+    if get_origin(kind) is Literal:
+        if value not in get_args(kind):
+            raise typer.BadParameter(f"{value!r} is not one of {', '.join(map(repr, get_args(kind)))}.")
+        return value
+    try:
+        converted = kind(value)
+    except ValueError:
+        raise typer.BadParameter(f"{value!r} is not {_NUMBERS[kind]}.") from None
+    if least is not None and converted < least:
+        raise typer.BadParameter(f"{value} is too small. Use at least {least}.")
     return converted

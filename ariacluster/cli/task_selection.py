@@ -49,7 +49,7 @@ _BY_RELEVANCE: list[tuple[Sequence[str], str]] = [
 NamesArgument = Annotated[
     list[str] | None,
     typer.Argument(
-        metavar="NAME...",
+        metavar="NAME",
         help="Names or ids from `ariacluster ls`; - reads them from stdin. Or use a filter instead.",
         autocompletion=complete_tasks,
     ),

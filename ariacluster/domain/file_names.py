@@ -49,6 +49,9 @@ Python takes quadratic time for encoded words and for some character sets.
 
 _UNREADABLE = "\N{REPLACEMENT CHARACTER}"
 
+_SECOND_HEADER = re.compile(rb", ?(?:attachment|inline);", re.IGNORECASE)
+"""Matches the start of a second header that a proxy has joined to the first."""
+
 _STRAY_SIGNS = re.compile(r"""\A'(.+)'\Z|\A"([^"]+)"?\Z|\\(\W)""")
 """Matches the signs that the library leaves in a parameter: single, doubled or unclosed quotes, and needless escapes."""
 
@@ -157,23 +160,27 @@ def parse_index_out(text: str) -> dict[int, str]:
 def name_from_header(header: bytes) -> str:
     """Return the file name in a Content-Disposition header; empty if it has none that can be read."""
     fields = Message()
-    fields["Content-Disposition"] = header[:MAX_HEADER_BYTES].decode(errors="replace")
+    # Latin-1 keeps each byte until the parameter's own character set is known.
+    fields["Content-Disposition"] = _SECOND_HEADER.split(header[:MAX_HEADER_BYTES])[0].decode("latin-1")
     with suppress(TypeError, ValueError):  # The numbers of a name in several parts may be missing or huge.
-        # `filename*` is better than `filename` (RFC 6266, section 4.3), and the library lists it last.
-        for key, value in reversed(fields.get_params([], "Content-Disposition")):
-            name = to_file_name(_text_of(value)) if key == "filename" else ""
-            if name and _UNREADABLE not in name:
+        values = [value for key, value in fields.get_params([], "Content-Disposition") if key == "filename"]
+        # A tuple comes from `filename*`, which is better than `filename` (RFC 6266, section 4.3).
+        for value in sorted(values, key=lambda value: not isinstance(value, tuple)):
+            name = to_file_name(_text_of(value))
+            # The library leaves the quotes of a parameter whose end it hasn't found.
+            if name and _UNREADABLE not in name and not name.startswith('"'):
                 return name
     return ""
 
 
 def _text_of(value: str | tuple[str | None, str | None, str]) -> str:
-    """Decode a parameter by the character set that it names; empty if that fails. A tuple is `UTF-8''na%C3%AFve` (RFC 8187)."""
+    """Decode a parameter as UTF-8, or by the character set that it names (RFC 8187, RFC 2047); empty if that fails."""
     try:
         if isinstance(value, tuple):
             charset, _language, octets = value
             return octets.encode("latin-1").decode(charset or "utf-8")
-        text = str(make_header(decode_header(_STRAY_SIGNS.sub(r"\1\2\3", value))))
+        text = _STRAY_SIGNS.sub(r"\1\2\3", value.encode("latin-1").decode())
+        text = str(make_header(decode_header(text)))
     except MessageError, LookupError, ValueError:
         return ""
     # Browsers decode percent escapes here, too. But in a name such as `100%fair.pdf`, there is none.

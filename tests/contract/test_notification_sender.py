@@ -53,6 +53,8 @@ async def test_services_of_this_machine_are_refused() -> None:
             for host in ("localhost", "127.0.0.1"):
                 with pytest.raises(Unavailable, match="--allow-local"):
                     await send(f"{scheme}://{address.replace('127.0.0.1', host)}/hook", "hello")
+        with pytest.raises(Unavailable, match="--allow-local"):
+            await send(f"mailto://{address}?from=nas@example.org&to=me@example.org", "hello")
     assert texts == []
 
 
@@ -130,3 +132,43 @@ async def test_service_with_tls_is_reached_only_through_tls(url: str, monkeypatc
             with pytest.raises(Unavailable, match="unreachable"):
                 await send(url, "done")
     assert lines == [[b"CONNECT", b"ntfy.sh:443" if url.startswith("ntfy") else b"push.invalid:443"]]
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_proxied"),
+    [
+        ({"ALL_PROXY": "http://{}"}, True),
+        ({"HTTP_PROXY": "{}"}, True),
+        ({"http_proxy": "http://{}", "no_proxy": "127.0.0.0/8"}, False),
+        ({"http_proxy": "http://{}", "no_proxy": "*"}, False),
+    ],
+    ids=str,
+)
+async def test_proxy_variables_apply(
+    variables: dict[str, str], is_proxied: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with webhook() as (address, direct), webhook() as (proxy, proxied):
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value.format(proxy))
+        async with AppriseSender(allow_local=True).open() as send:
+            for scheme in ("http", "ntfy"):
+                await send(f"{scheme}://{address}/hook", scheme)
+    assert (proxied, direct) == ((["http", "ntfy"], []) if is_proxied else ([], ["http", "ntfy"]))
+
+
+async def test_login_does_not_follow_a_redirect_to_another_server() -> None:
+    logins = []
+
+    async def redirect(request):
+        logins.append("Authorization" in request.headers)
+        places = {"/1": "/2", "/2": f"http://localhost:{request.url.port}/3"}
+        return (
+            web.Response(status=307, headers={"Location": places[request.path]})
+            if request.path in places
+            else web.Response()
+        )
+
+    async with RawTestServer(redirect) as server, AppriseSender(allow_local=True).open() as send:
+        for scheme in ("http", "json"):
+            await send(f"{scheme}://ada:secret@127.0.0.1:{server.port}/1", "done")
+    assert logins == [True, True, False] * 2

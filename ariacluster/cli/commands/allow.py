@@ -25,7 +25,7 @@ async def allow(
     invocation: Invocation,
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[CODE]", help="The code that the newcomer shows. Case and spaces don't matter."),
+        typer.Argument(metavar="CODE", help="The code that the newcomer shows. Case and spaces don't matter."),
     ] = None,
 ) -> None:
     """Let in a node, browser or command line that shows a code.

@@ -32,7 +32,7 @@ from ariacluster.protocol.joining import JoinResource
 Target = Annotated[
     str,
     typer.Argument(
-        metavar="[HOST | INVITATION]",
+        metavar="HOST | INVITATION",
         help="A node of the other cluster, or what `cluster invite` has printed there. Default: search the network.",
     ),
 ]

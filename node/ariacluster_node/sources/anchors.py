@@ -10,14 +10,17 @@ from typing import NamedTuple
 from ariacluster.domain.errors import ListingFailed
 from ariacluster_node.system.concurrency import in_turns
 
-CHUNK_CHARS = 16 * 1024
-"""The characters that are parsed at once, which takes a few milliseconds."""
-
 MAX_TEXT_CHARS = 2_048
 """The characters that are kept of the text in a link, and of that after it."""
 
-MAX_TAG_CHARS = 1024 * 1024
-"""The longest tag or comment. The parser reads each in one step, which must not hold up the node for seconds."""
+MAX_TAG_PARTS = 250_000
+"""The most spaces, quotes and slashes in one tag. The parser reads a tag in one step, which must not hold up the node."""
+
+_CHUNK = re.compile(r".{1,16384}[#\w]{0,33};?", re.DOTALL)
+"""Matches as much as the parser reads in a few milliseconds. It doesn't end within a character reference."""
+
+_PLAIN_AMPERSAND = re.compile(r"&(?!#?\w{1,32};)")
+"""Matches an `&` that a server hasn't escaped. The parser would read the link `a&copy.txt` as `a©.txt`."""
 
 _NGINX_SIZE = re.compile(r" +\d\d-\w{3}-\d{4} \d\d:\d\d +(\d{1,18})\r?\n", re.ASCII)
 """Matches the date and size that follow a link in nginx's index pages."""
@@ -50,14 +53,11 @@ class Anchor(NamedTuple):
 async def anchors_in(body: bytes) -> AsyncIterator[Anchor]:
     """Yield the links of an HTML page in their order, except those in comments and scripts. Raises `ListingFailed`."""
     parser, page = _Parser(), body.decode(errors="surrogateescape")
-    try:
-        async for start in in_turns(range(0, len(page), CHUNK_CHARS)):
-            parser.feed_chunk(page[start : start + CHUNK_CHARS])
-            while len(parser.anchors) > 1:  # The text and size of the last link may be in the next chunk.
-                yield parser.anchors.popleft()
-        parser.close()
-    except ValueError:  # The library raises it, too, for a character reference with thousands of digits.
-        raise ListingFailed("listing.malformed") from None
+    async for chunk in in_turns(_CHUNK.finditer(page)):
+        parser.feed_chunk(_PLAIN_AMPERSAND.sub("&amp;", chunk[0]))
+        while len(parser.anchors) > 1:  # The text and size of the last link may be in the next chunk.
+            yield parser.anchors.popleft()
+    parser.close()
     for anchor in parser.anchors:
         yield anchor
 
@@ -72,20 +72,23 @@ class _Parser(HTMLParser):
         self._frame_depth = 0
         self._is_in_table = False
         self._is_in_script = False
-        self._waiting_chars = 0
-        """The characters that were fed since the parser last got further."""
+        self._waiting_parts = 0
+        """The spaces, quotes and slashes that were fed since the parser last got further."""
         self._in_link: str | None = None
         """The text of the last link so far; None after its end."""
         self._after_link: str | None = None
         """The text since the end of the last link; None once another tag has followed."""
 
     def feed_chunk(self, chunk: str) -> None:
-        """Parse the next part of the page. Raises `ValueError` if a tag is too long."""
+        """Parse the next part of the page. Raises `ListingFailed` if a tag has too many parts."""
         before = self.getpos()
         self.feed(chunk)
-        self._waiting_chars = self._waiting_chars + len(chunk) if self.getpos() == before else 0
-        if self._waiting_chars > MAX_TAG_CHARS and not self._is_in_script:
-            raise ValueError
+        if self.getpos() != before or self._is_in_script:
+            self._waiting_parts = 0
+            return
+        self._waiting_parts += sum(map(chunk.count, f"{string.whitespace}\"'/"))
+        if self._waiting_parts > MAX_TAG_PARTS:
+            raise ListingFailed("listing.too_large")
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self._pass(tag, is_start=True)

@@ -3,12 +3,11 @@
 import pytest
 
 from ariacluster.domain.errors import ListingFailed
-from ariacluster_node.sources import anchors
-from ariacluster_node.sources.anchors import MAX_TAG_CHARS, anchors_in
+from ariacluster_node.sources.anchors import MAX_TAG_PARTS, anchors_in
 
 PAGE = (
     b"<!-- <a href=comment> --><script>'<a href=script>'</script><pre>"
-    b'<a href="a?x=1&copy=2&amp;y=3" href=second><b>A</b> &amp; B</a>     01-Jan-2024 10:00     1234\r\n'
+    b'<a href="a&reg_1?x=1&copy=2&amp;y=3" href=second><b>A</b> &amp; B</a>     01-Jan-2024 10:00     1234\r\n'
     b"<A HREF=caf\xe9 REL='Next nofollow'>caf\xe9</A></pre>"
 )
 
@@ -17,21 +16,25 @@ async def links_in(page: bytes) -> list[tuple[str, str, int | None, bool]]:
     return [(anchor.href, anchor.text, anchor.size, anchor.is_next) async for anchor in anchors_in(page)]
 
 
-async def test_links_are_the_same_wherever_the_page_is_split(monkeypatch: pytest.MonkeyPatch) -> None:
-    for size in range(1, len(PAGE) + 1):
-        monkeypatch.setattr(anchors, "CHUNK_CHARS", size)
-        assert await links_in(PAGE) == [
-            ("a?x=1&copy=2&y=3", "A & B", 1234, False),
-            ("caf\udce9", "caf\udce9", None, True),
-        ]
+async def test_links_are_the_same_wherever_the_page_is_split() -> None:
+    expected = [("a&reg_1?x=1&copy=2&y=3", "A & B", 1234, False), ("caf\udce9", "caf\udce9", None, True)]
+    for first_part in range(len(PAGE)):
+        assert await links_in(b" " * (16_384 - first_part) + PAGE) == expected
 
 
-@pytest.mark.parametrize("page", [b"<a " + b"b=c " * MAX_TAG_CHARS, b"&#" + b"1" * 5_000 + b";"], ids=["tag", "number"])
-async def test_page_that_the_parser_cannot_take_is_refused(page: bytes) -> None:
+async def test_tag_with_endless_attributes_is_refused() -> None:
     with pytest.raises(ListingFailed):
-        await links_in(page)
+        await links_in(b"<a " + b"b=c " * 3 * MAX_TAG_PARTS)
 
 
-async def test_long_script_and_long_text_are_passed() -> None:
-    filler = b"x" * 3 * MAX_TAG_CHARS
-    assert await links_in(b"<script>%b</script>%b<a href=a>A</a>" % (filler, filler)) == [("a", "A", None, False)]
+@pytest.mark.parametrize(
+    "start",
+    [
+        b"<script>%b</script>" % (b"x " * 1_000_000),
+        b'<img src="data:,%b">' % (b"x" * 2_000_000),
+        b"&#%b;" % (b"1" * 5_000),
+    ],
+    ids=["script", "picture", "number"],
+)
+async def test_long_parts_before_a_link_are_passed(start: bytes) -> None:
+    assert await links_in(start + b"<a href=a>A</a>") == [("a", "A", None, False)]
