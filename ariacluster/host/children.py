@@ -40,4 +40,8 @@ def limit_own_growth(spare_bytes: int) -> None:
     """Let the allocations of this process fail once it has taken that many further bytes. macOS can't do that."""
     memory = psutil.Process().memory_info()
     # These are the figures to which the systems apply their limits.
-    limit_memory(os.getpid(), spare_bytes + (memory.data if sys.platform == "linux" else memory.vms))
+    if sys.platform == "linux":
+        used_bytes = memory.data
+    else:
+        used_bytes = memory.vms
+    limit_memory(os.getpid(), used_bytes + spare_bytes)
