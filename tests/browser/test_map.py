@@ -11,6 +11,7 @@ from tests.support.browser import DESK, PHONE, visiting
 from tests.support.demo import webapp
 from tests.support.fakes.busy_site import busy_site
 from tests.support.servers.origin import serving
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -35,7 +36,10 @@ SHOW_LINKS = """([flows, blocked]) => {
   const idOf = (name) => Object.values(state.nodes).find((node) => node.name === name)?.id ?? name;
   ariacluster.push = () => {};
   state.flows = flows.map(([from, to]) => ({ source: idOf(from), target: idOf(to), speed: 888e6, tasks: [] }));
-  for (const [first, second] of [blocked, blocked.toReversed()]) state.nodes[idOf(first)].no_path_to.push(idOf(second));
+  for (const [first, second] of [blocked, blocked.toReversed()]) {
+    const missing = state.nodes[idOf(first)].no_path_to;
+    if (!missing.includes(idOf(second))) missing.push(idOf(second));
+  }
 }"""
 
 OVERLAPPING_LABELS = """() => {
@@ -102,12 +106,18 @@ async def test_many_links_touch_their_nodes_and_keep_their_labels_apart(tmp_path
         flows = [("internet", name) for name in names] + [(name, "internet") for name in names[::3]]
         flows += [(first, name) for name in others] + [(name, others[4]) for name in others[:4]] + [(others[0], first)]
         page = await watched.open("/nodes")
-        await page.evaluate(SHOW_LINKS, [flows, others[5:7]])
+
+        async def show_links() -> list[str]:
+            """A snapshot that was on its way replaces the state, and leaves no link at all."""
+            await page.evaluate(SHOW_LINKS, [flows, others[5:7]])
+            return await drawn_links(page)
+
+        await until(show_links, "the map has links")
         await expect(page.locator(".ac-map .ac-card-head")).to_contain_text("Any 2 nodes may fail")
         for size in (DESK, PHONE):
             await page.set_viewport_size(size)
             expected = [*(f"{source} > {target}" for source, target in flows), " x ".join(others[5:7])]
-            assert await drawn_links(page) == sorted(expected)
+            assert await until(show_links, "the map has links") == sorted(expected)
             assert await page.evaluate(OVERLAPPING_LABELS) == 0
             assert await watched.violations() == []
         # If the other two voters fail, the first one reaches neither of those that remain.
