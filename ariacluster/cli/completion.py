@@ -4,6 +4,7 @@ import asyncio
 import importlib
 import os
 import re
+import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from typing import Any
@@ -124,8 +125,8 @@ async def _ask(url_option: str | None, path: str) -> Any:
     """Return the JSON at `path` of the configured node, else of the one on this machine, else of one with a saved login."""
     named, token = configured_url(url_option, os.environ), configured_token(os.environ)
     url = named or local_url()
-    importlib.import_module("aiohttp.connector")  # On a slow machine, a lazy import would use up the time limit.
-    async with Transport(url, TIMEOUT_S, token=token) as transport, asyncio.timeout(TIMEOUT_S):
+    seconds = TIMEOUT_S + _time_for_lazy_imports()
+    async with Transport(url, seconds, token=token) as transport, asyncio.timeout(seconds):
         if not token:
             transport.url, owner_token = await asyncio.to_thread(local_nodes.owner_access, url)
             transport.token = owner_token or saved_logins.session_for(url)
@@ -134,6 +135,16 @@ async def _ask(url_option: str | None, path: str) -> Any:
         if not (named or token) and url == LOCAL:
             return await _ask_saved_nodes(transport, path)
     return None
+
+
+def _time_for_lazy_imports() -> float:
+    """Import the first part of aiohttp, and return the seconds to allow for the imports that a request will still make.
+
+    These must not use up the time limit on a slow or busy machine, so the allowance follows from how long this part takes.
+    """
+    began = time.monotonic()
+    importlib.import_module("aiohttp.connector")
+    return 3 * (time.monotonic() - began)
 
 
 async def _ask_saved_nodes(transport: Transport, path: str) -> Any:
