@@ -178,7 +178,7 @@ def _text_of(value: str | tuple[str | None, str | None, str]) -> str:
     try:
         if isinstance(value, tuple):
             charset, _language, octets = value
-            return octets.encode("latin-1").decode(charset or "utf-8")
+            return str(make_header([(octets.encode("latin-1"), charset or "utf-8")]))
         text = _STRAY_SIGNS.sub(r"\1\2\3", value.encode("latin-1").decode())
         text = str(make_header(decode_header(text)))
     except MessageError, LookupError, ValueError:

@@ -77,6 +77,7 @@ def test_name_is_that_of_a_browser(header: str | bytes, name: str) -> None:
         b'attachment; filename="=?UTF-8?Q?Gr=F6=DFe.zip?="',
         b'attachment; filename="=?nonsense?Q?Gr=F6=DFe.zip?="',
         b"attachment; filename*=idna''%ff",
+        b"attachment; filename*=\x80''a.zip",
         b"attachment; filename*=a; filename*0=b; filename*" + b"9" * 5_000 + b"=c",
         b'attachment; filename="report.pdf" size=3',
         b'attachment; filename="12" single.mp3"; size=3',
