@@ -117,10 +117,23 @@ def introduce(*nodes: Node) -> None:
         node.links.want({other.name for other in nodes})
 
 
+async def settled(*nodes: Node, timeout: float | None = None) -> None:
+    """Wait until each pair has one connection. If both ends have dialed, one is dropped with the messages on it."""
+    peers = len(nodes) - 1
+    await until(
+        lambda: all(len(node.links.connected) == len(node.sockets._open) == peers for node in nodes), timeout=timeout
+    )
+
+
 async def linked(start: Start, *names: str) -> list[Node]:
+    """Start and connect nodes. Only one end of each pair dials, so that no connection is replaced on a slow machine."""
     nodes = [await start(name) for name in names]
+    for place, node in enumerate(nodes):
+        for later in nodes[place + 1 :]:
+            node.links.set_address(later.name, later.address)
+        node.links.want(names[place + 1 :])
+    await settled(*nodes)
     introduce(*nodes)
-    await until(lambda: all(len(node.links.connected) == len(nodes) - 1 for node in nodes))
     return nodes
 
 
@@ -159,8 +172,21 @@ async def test_killed_node_reconnects_on_the_same_port(start: Start, killed: str
     assert other.links.connected == frozenset()
     new = await start(killed, port=old.port)
     introduce(new, other)
-    await until(lambda: bool(new.links.connected and other.links.connected), timeout=4)
+    await settled(new, other, timeout=4)
     await check(new, other)
+
+
+async def test_reset_by_one_peer_keeps_the_connection_to_another(start: Start) -> None:
+    a, b, c = await linked(start, "a", "b", "c")
+    for connection in list(b.sockets._open):
+        connection.close()
+    a.send_now("b", TimeoutNow(1))  # The answer to this is a reset,
+    a.send_now("b", TimeoutNow(2))  # so this one fails.
+    sent = [piece(1_000_000) for _ in range(10)]  # This is more than the kernel takes at once.
+    for message in sent:
+        a.send_now("c", message)
+    await until(lambda: len(c.got) == len(sent) or "c" not in a.links.connected)
+    assert [message for _, message in c.got] == sent
 
 
 @pytest.mark.parametrize("removed", ["a", "c"], ids=["it has dialed", "it was dialed"])
@@ -247,7 +273,7 @@ async def test_ipv6(start: Start) -> None:
     except OSError:
         pytest.skip("no IPv6 on this machine")
     introduce(a, b)
-    await until(lambda: a.links.connected == {"b"} and b.links.connected == {"a"})
+    await settled(a, b)
     assert b.links.addresses["a"] == a.address
     await check(a, b)
 

@@ -209,6 +209,7 @@ class _Connection:
         self._unsent.clear()
         self._stop_waiting()
         self._sock.close()
+        _clear_openssl_errors(self._sockets._tls.server_context)
         self._sockets._open.remove(self)
         self._loop.call_soon(self.guarded, lambda: self._handler.lost(refusal))
 
@@ -280,6 +281,14 @@ class _Connection:
     def _stop_waiting(self) -> None:
         self._loop.remove_reader(self._fd)
         self._loop.remove_writer(self._fd)
+
+
+def _clear_openssl_errors(context: ssl.SSLContext) -> None:
+    """Empty OpenSSL's error queue of this thread, which Python does for each new TLS object.
+
+    Python leaves a broken pipe there, and then raises it on any other connection that has to wait (CPython issue 148594).
+    """
+    context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
 
 
 def _describe_refusal(error: OSError) -> str | None:
