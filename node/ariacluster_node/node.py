@@ -36,7 +36,7 @@ from ariacluster_node.cluster.mdns.address_choice import OwnAddresses
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events import terminal_messages
-from ariacluster_node.events.webhooks_and_apprise import AppriseSender
+from ariacluster_node.events.notification_sender import AppriseSender
 from ariacluster_node.extras.all import set_up_extras
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.origin_probe import HttpOriginProbe
@@ -61,12 +61,7 @@ from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.concurrency import run_all
 from ariacluster_node.system.disk_reserve import wait_for_room
 from ariacluster_node.system.locality import Locality
-from ariacluster_node.system.machine import (
-    LocalMachine,
-    booted_at,
-    detect_kind,
-    host_name,
-)
+from ariacluster_node.system.machine import LocalMachine, booted_at, detect_kind, host_name
 from ariacluster_node.system.systemd import SystemdNotifier
 from ariacluster_node.wiring.core import Adapters, Engine, Wiring
 

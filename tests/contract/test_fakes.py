@@ -12,7 +12,7 @@ from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.discovered_nodes import Discovery
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster.report_stream import ReportStream
-from ariacluster_node.events.webhooks_and_apprise import NotificationSender
+from ariacluster_node.events.notification_sender import NotificationSender
 from ariacluster_node.gateway.interface import SmallFileClient
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.raft.interface import Consensus

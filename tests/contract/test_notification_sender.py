@@ -8,7 +8,7 @@ from aiohttp.test_utils import RawTestServer
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.protocol.routes import OUTGOING
-from ariacluster_node.events.webhooks_and_apprise import AppriseSender
+from ariacluster_node.events.notification_sender import AppriseSender
 from tests.support.fakes.notification_sender import FakeNotificationSender, webhook
 
 

@@ -16,7 +16,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.messages import message, to_text
 from ariacluster.timing import Backoff
 from ariacluster_node.events.history_query import event_message
-from ariacluster_node.events.webhooks_and_apprise import NotificationSender, SendMessage
+from ariacluster_node.events.notification_sender import NotificationSender, SendMessage
 from ariacluster_node.state.commands import MarkNotified
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.history import Entry

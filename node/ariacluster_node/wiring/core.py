@@ -52,9 +52,9 @@ from ariacluster_node.cluster.unasked_joins import UnaskedJoins
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster_settings.service import SettingsService
 from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.events.notification_sender import NotificationSender
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
-from ariacluster_node.events.webhooks_and_apprise import NotificationSender
 from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.folder_reconciler import FolderReconciler
 from ariacluster_node.files.leader_loop import CopyLeaderLoop

@@ -7,7 +7,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.events.webhooks_and_apprise import SendMessage
+from ariacluster_node.events.notification_sender import SendMessage
 
 
 class FakeNotificationSender:
