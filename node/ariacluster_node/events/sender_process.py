@@ -36,7 +36,6 @@ from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.connections import OriginNetwork
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.proxies import ProxySettings
-from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.system import logs
 
@@ -229,20 +228,12 @@ async def _follow_redirects(request: _Request, network: OriginNetwork) -> int:
 async def _request_once(request: _Request, network: OriginNetwork) -> tuple[int, str]:
     """Return the status and the `Location` of the response. Its body is never read."""
     egress = network.egress_for(split(str(request.url)), {}, ())
-    headers, proxy_url = request.headers | {OUTGOING: "1"}, None
-    if (proxy := egress.proxy) and not proxy.is_socks and request.url.scheme == "http":
-        proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
-        headers |= login_headers(proxy)
-    client = await network.pool(egress)
-    async with client.request(
-        request.method,
-        request.url,
-        headers=headers,
-        data=request.body or None,
-        allow_redirects=False,
-        proxy=proxy_url,
-        timeout=aiohttp.ClientTimeout(sock_connect=request.timeout_s, sock_read=request.timeout_s),
-    ) as response:
+    timeout = aiohttp.ClientTimeout(sock_connect=request.timeout_s, sock_read=request.timeout_s)
+    headers = request.headers | {OUTGOING: "1"}
+    response = await network.request(
+        egress, request.method, request.url, headers, data=request.body or None, timeout=timeout
+    )
+    async with response:
         return response.status, response.headers.get("Location", "")
 
 

@@ -21,6 +21,8 @@ import certifi
 import structlog
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.tracing import Trace
+from multidict import CIMultiDict
+from yarl import URL
 
 from ariacluster.domain.error_codes import INTERCEPTED, LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from ariacluster.domain.errors import ConfigError
@@ -43,7 +45,7 @@ from ariacluster_node.gateway.errors import (
 )
 from ariacluster_node.gateway.lenient_http import MAX_HEAD_BYTES, LenientRequest, LenientResponse
 from ariacluster_node.gateway.proxies import Proxy, ProxySettings
-from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
+from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, login_headers, request_tunnel
 from ariacluster_node.system.tcp import limit_reads
 
 log = structlog.get_logger()
@@ -270,7 +272,29 @@ class OriginNetwork:
                 self._tls[checks_name] = context
         return self._tls[checks_name]
 
-    async def pool(self, egress: Egress) -> aiohttp.ClientSession:
+    async def request(
+        self,
+        egress: Egress,
+        method: str,
+        url: URL,
+        headers: Mapping[str, str],
+        *,
+        tunnels: bool = False,
+        **options: Any,
+    ) -> aiohttp.ClientResponse:
+        """Send one request with these options of aiohttp, and follow no redirect.
+
+        An HTTP proxy gets the request itself, unless it is for HTTPS or `tunnels` is set.
+        """
+        proxy = egress.proxy
+        if proxy and not proxy.is_socks and not tunnels and url.scheme != "https":
+            options["proxy"] = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
+            headers = CIMultiDict(headers)
+            headers.update(login_headers(proxy))
+        client = await self._pool(egress)
+        return await client.request(method, url, headers=headers, allow_redirects=False, **options)
+
+    async def _pool(self, egress: Egress) -> aiohttp.ClientSession:
         """Return the shared aiohttp client for this proxy and reach, which checks the addresses of each new connection.
 
         The client tunnels through the proxy, unless a request has aiohttp's argument `proxy`.

@@ -49,7 +49,6 @@ from ariacluster_node.gateway.errors import (
     status_error,
     translate,
 )
-from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import media_type_of, retry_after_of
 from ariacluster_node.system import exact_urls
 from ariacluster_node.system.clock import Clock
@@ -552,19 +551,13 @@ class OriginSession:
         cookies: Cookies,
         body: bytes,
     ) -> aiohttp.ClientResponse:
-        proxy, proxy_url = egress.proxy, None
-        tunnels = url.scheme == "https" or self.options.get("proxy-method") == "tunnel"
-        if proxy and not proxy.is_socks and not tunnels:
-            proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
-            headers.update(login_headers(proxy))
-        client = await self.network.pool(egress)
-        raw = await client.request(
+        raw = await self.network.request(
+            egress,
             method,
             url,
-            headers=headers,
+            headers,
+            tunnels=self.options.get("proxy-method") == "tunnel",
             data=body or None,
-            allow_redirects=False,
-            proxy=proxy_url,
             timeout=self._timeouts,
             # aiohttp stops reading once it has buffered twice `read_bufsize`, which is here a little more than one block.
             read_bufsize=self.network.block_bytes * 5 // 8,
