@@ -99,13 +99,21 @@ class Targets:
 
     def check_sole_owner(self, plan: Plan) -> None:
         """Raise `Duplicate` if another group keeps the plan's folder on a node that is to keep this group."""
-        folders, old_keepers = self.folders, self._old_keepers(plan)
+        folders, old_keepers, path = self.folders, self._old_keepers(plan), plan.spec.path
         keepers = list(folders) if plan.spec.copies == ALL else self.keepers(plan)
         for keeper in keepers:
             node = folders[keeper].members[0]
-            if refusal := refuse_taken_folder(self.replica.state, replace(plan.spec, deliver_to=node.id), [plan.id]):
-                shared = message("group.folder_shared", node=node.name, folder=plan.spec.path, id=refusal.task)
-                raise Duplicate(shared if keeper in old_keepers else refusal.detail, field="name", task=refusal.task)
+            refusal = refuse_taken_folder(self.replica.state, replace(plan.spec, deliver_to=node.id), [plan.id])
+            if refusal is None:
+                continue
+            if keeper in old_keepers:
+                detail = message("group.folder_shared", node=node.name, folder=path, id=refusal.task)
+            elif self.replica.standalone and keeper != self.replica.folder:
+                # That group may have the same link. With a leader, the request would then update it.
+                detail = message("standalone.shared_folder", name=path, nodes=[node.name])
+            else:
+                detail = refusal.detail
+            raise Duplicate(detail, field="name", task=refusal.task)
 
     async def estimate_space(self, plan: Plan) -> SpaceCheck:
         """Estimate whether the group's files fit on the nodes that the request names as targets.

@@ -21,6 +21,10 @@ def test_deletion_on_a_trip_withdraws_the_delivery_asked_for_there() -> None:
     play("years", 1, script="leave:b wait add_for_nas:b add:b delete:b")
 
 
+def test_folder_of_another_node_is_not_added_everywhere_on_a_trip() -> None:
+    play("years", 1, script="add:c rest leave:b wait add_everywhere:b")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_missing_safeguard_is_noticed(name: str) -> None:
