@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyRole, CopyState, Task, TaskState
 from ariacluster.domain.task_spec import TaskSpec, spec_hash
+from ariacluster_node.state import retry
 from ariacluster_node.state.commands import (
     Cancel,
     CancelCopy,
@@ -200,7 +201,8 @@ def judge(command: Command, before: Task, after: Task, members: Members) -> list
     if isinstance(command, FinishDelivery) and _has_lost_files(before, members):
         assert after.result is None
         judge_reopening(before, after, members)
-        assert after.failed_attempts == min(before.failed_attempts + 1, before.attempt)
+        counts = retry.counts_as_attempt(before, after.failures[-1])  # The first loss is free for an aria2 client.
+        assert after.failed_attempts == min(before.failed_attempts, before.attempt - 1) + counts
         return [("task_failed" if after.state is TaskState.FAILED else "task_attempt_failed", before.node or "")]
     spec = command.spec if isinstance(command, Edit) else before.spec
     if isinstance(command, ReleaseCopy) and isinstance(spec.copies, int):
