@@ -108,7 +108,7 @@ async def test_many_links_touch_their_nodes_and_keep_their_labels_apart(tmp_path
         page = await watched.open("/nodes")
 
         async def show_links() -> list[str]:
-            """A snapshot that was on its way replaces the state, and leaves no link at all."""
+            """Inject the links, and return those that are drawn; none if a late snapshot has replaced the state."""
             await page.evaluate(SHOW_LINKS, [flows, others[5:7]])
             return await drawn_links(page)
 

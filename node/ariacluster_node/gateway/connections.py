@@ -282,9 +282,9 @@ class OriginNetwork:
         tunnels: bool = False,
         **options: Any,
     ) -> aiohttp.ClientResponse:
-        """Send one request with these options of aiohttp, and follow no redirect.
+        """Send one request without following redirects. `options` are passed to aiohttp.
 
-        An HTTP proxy gets the request itself, unless it is for HTTPS or `tunnels` is set.
+        An HTTP proxy forwards the request. For HTTPS, or if `tunnels` is set, it opens a tunnel instead.
         """
         proxy = egress.proxy
         if proxy and not proxy.is_socks and not tunnels and url.scheme != "https":

@@ -201,7 +201,8 @@ def judge(command: Command, before: Task, after: Task, members: Members) -> list
     if isinstance(command, FinishDelivery) and _has_lost_files(before, members):
         assert after.result is None
         judge_reopening(before, after, members)
-        counts = retry.counts_as_attempt(before, after.failures[-1])  # The first loss is free for an aria2 client.
+        # The loss always counts as a failed attempt, except the first one of an aria2 client's task.
+        counts = not before.spec.from_rpc or retry.counts_as_attempt(before, after.failures[-1])
         assert after.failed_attempts == min(before.failed_attempts, before.attempt - 1) + counts
         return [("task_failed" if after.state is TaskState.FAILED else "task_attempt_failed", before.node or "")]
     spec = command.spec if isinstance(command, Edit) else before.spec

@@ -284,9 +284,10 @@ class _Connection:
 
 
 def _clear_openssl_errors(context: ssl.SSLContext) -> None:
-    """Empty OpenSSL's error queue of this thread, which Python does for each new TLS object.
+    """Clear this thread's OpenSSL error queue.
 
-    Python leaves a broken pipe there, and then raises it on any other connection that has to wait (CPython issue 148594).
+    Python leaves a failed socket's error there, and raises it on the next connection that would block (CPython issue 148594).
+    `ssl` has no function to clear the queue, but creating a TLS object does so.
     """
     context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
 
