@@ -118,7 +118,8 @@ async def test_file_that_is_replaced_when_the_connection_breaks_starts_over(clus
 async def test_interrupted_file_is_continued_only_in_its_version(cluster: Cluster, action: str, new: bytes) -> None:
     post = cluster.nodes[0].post
     async with ftp.scripted(OLD) as server:
-        task_id = await add(cluster, url=server.url, options={"split": "1", "max-download-limit": "800K"})
+        server.stalls = True
+        task_id = await add(cluster, url=server.url, options={"split": "1"})
         task = await wait_for(cluster, task_id, "completed_bytes", 1)
         if new is not OLD:
             server.replace(new)

@@ -5,7 +5,7 @@ import base64
 import gzip
 import hashlib
 from collections.abc import Awaitable, Callable
-from functools import partial
+from dataclasses import replace
 
 import aiohttp
 import pytest
@@ -15,7 +15,6 @@ from tests.integration.gateway.downloading import (
     LARGE,
     MARKS,
     SMALL,
-    Task,
     add,
     assert_downloads,
     check_all,
@@ -38,7 +37,10 @@ OLD = LARGE[:4_000_000]
 NEW = OLD[:32_768] + LARGE[4_032_768:]
 """It begins like the old version, as disk images do."""
 
-SLOW = {"split": "1", "max-download-limit": "800K"}
+ONE_CONNECTION = {"split": "1"}
+
+PART_BYTES = 1_500_000
+"""More than one of aria2's pieces, and less than each range of a download with two connections."""
 
 
 def metalink(url: str, more: str = "", *names: str) -> bytes:
@@ -54,40 +56,60 @@ def hashes_of(body: bytes, piece_bytes: int = 262_144) -> str:
     )
 
 
-async def change_during_pause(node: Node, task_id: str, change: Callable[[], object]) -> bytes | None:
-    """Return the content of the completed task; None if it has failed."""
-    await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 1_100_000)
-    assert (await node.post(f"/tasks/{task_id}/pause"))[0] == 200
-    change()
-    await node.call("PATCH", f"/tasks/{task_id}", {"options": {"max-download-limit": None}})
-    await node.post(f"/tasks/{task_id}/resume")
-    task = await ended(node, task_id)
-    return await content(node, task) if task["status"] == "completed" else None
+def unfinished(response: Response) -> Response:
+    """Stay silent after a part of the body. With only a speed limit, a download may end before a busy node pauses it."""
+    return replace(response, cut=PART_BYTES, cut_when=asyncio.Event())
+
+
+async def wait_for_parts(node: Node, task_id: str, count: int = 1) -> None:
+    """Wait until the task has so many parts of `unfinished` responses. aria2 counts only whole blocks."""
+    await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > count * PART_BYTES - 100_000)
+
+
+class Change:
+    """A change on a server while a download is paused. No download completes before it."""
+
+    is_made = False
+
+    def file(self, request: Request, body: bytes, headers: dict[str, str] | None = None) -> Response:
+        response = file(request, body, headers)
+        return response if self.is_made else unfinished(response)
+
+    async def make_during_pause(self, node: Node, task_id: str) -> bytes:
+        """Return the content of the completed task."""
+        await wait_for_parts(node, task_id)
+        assert (await node.post(f"/tasks/{task_id}/pause"))[0] == 200
+        self.is_made = True
+        await node.post(f"/tasks/{task_id}/resume")
+        return await content(node, await ended(node, task_id))
 
 
 async def metalink_lists_the_next_version(
     node: Node, new: bytes = NEW, describe: Callable[[bytes], str] = lambda _: ""
 ) -> None:
-    versions = [OLD]
+    change = Change()
 
     def serve(request: Request) -> Response:
+        number, body = (2, new) if change.is_made else (1, OLD)
         if request.path == "/f.meta4":
-            return Response(200, {}, metalink(f"{server.url}/{len(versions)}/f.bin", describe(versions[-1])))
-        return file(request, versions[-1], {"ETag": f'"{len(versions)}"'})
+            return Response(200, {}, metalink(f"{server.url}/{number}/f.bin", describe(body)))
+        return change.file(request, body, {"ETag": f'"{number}"'})
 
     async with scripted(serve) as server:
-        task_id = await add(node, f"{server.url}/f.meta4", options=SLOW)
-        is_new = await change_during_pause(node, task_id, lambda: versions.append(new)) == new
+        task_id = await add(node, f"{server.url}/f.meta4", options=ONE_CONNECTION)
+        is_new = await change.make_during_pause(node, task_id) == new
     assert is_new
 
 
 async def link_redirects_to_the_next_version_on_ftp(node: Node) -> None:
+    change = Change()
     async with ftp.scripted(OLD) as one, ftp.scripted(NEW) as two:
+        one.stalls = True
         two.replies["MDTM"] = "213 20210101000000"
-        targets = [f"{server.url.partition('/pub')[0]}/f.bin" for server in (two, one)]
-        async with scripted(lambda _: redirect(targets[-1])) as server:
-            task_id = await add(node, f"{server.url}/f.bin", options=SLOW)
-            is_new = await change_during_pause(node, task_id, targets.pop) == NEW
+        old, new = (f"{server.url.partition('/pub')[0]}/f.bin" for server in (one, two))
+        async with scripted(lambda _: redirect(new if change.is_made else old)) as server:
+            task_id = await add(node, f"{server.url}/f.bin", options=ONE_CONNECTION)
+            is_new = await change.make_during_pause(node, task_id) == NEW
     assert is_new
 
 
@@ -107,30 +129,31 @@ async def hash_has_another_spelling(node: Node) -> None:
 
 
 async def metalink_lists_another_name(node: Node) -> None:
-    names = ["iso/new.bin", "iso/old.bin"]
+    change = Change()
 
     def serve(request: Request) -> Response:
-        is_document = request.path == "/f.meta4"
-        return Response(200, {}, metalink(f"{server.url}/f", "", names[-1])) if is_document else file(request, OLD)
+        if request.path != "/f.meta4":
+            return change.file(request, OLD)
+        return Response(200, {}, metalink(f"{server.url}/f", "", "iso/new.bin" if change.is_made else "iso/old.bin"))
 
     async with scripted(serve) as server:
-        task_id = await add(node, f"{server.url}/f.meta4", options=SLOW)
-        await change_during_pause(node, task_id, names.pop)
+        task_id = await add(node, f"{server.url}/f.meta4", options=ONE_CONNECTION)
+        await change.make_during_pause(node, task_id)
     assert [one["path"].rpartition("/")[2] for one in (await ended(node, task_id))["files"]] == ["new.bin"]
 
 
 async def link_to_metalink_expires(node: Node, path: str) -> None:
     def serve(request: Request) -> Response:
         if request.path != path:
-            return file(request, OLD)
-        if is_expired:
+            return expiry.file(request, OLD)
+        if expiry.is_made:
             return Response(200, {"Content-Type": "text/html"}, b"<html>Link expired")
         return Response(200, {"Content-Type": "application/metalink4+xml"}, metalink(f"{server.url}/f", "", "d/f.bin"))
 
-    is_expired: list[bool] = []
+    expiry = Change()
     async with scripted(serve) as server:
-        task_id = await add(node, server.url + path, options=SLOW)
-        is_whole = await change_during_pause(node, task_id, lambda: is_expired.append(True)) == OLD
+        task_id = await add(node, server.url + path, options=ONE_CONNECTION)
+        is_whole = await expiry.make_during_pause(node, task_id) == OLD
     assert is_whole and len((await ended(node, task_id))["files"]) == 1
 
 
@@ -138,13 +161,11 @@ async def new_link_on_the_same_server_has_another_date(node: Node) -> None:
     def serve(request: Request) -> Response:
         body, day = (NEW, 2) if request.path == "/new" else (OLD, 1)
         response = file(request, body, {"ETag": f'"{day}"', "Last-Modified": f"Wed, 0{day} Jan 2025 00:00:00 GMT"})
-        if body is OLD:  # On a busy machine, the old file would be complete before the node learns of the new link.
-            response.cut, response.cut_when = 3_000_000, asyncio.Event()
-        return response
+        return unfinished(response) if body is OLD else response
 
     async with scripted(serve) as server:
-        task_id = await add(node, f"{server.url}/old", options=SLOW | {"max-download-limit": "1500K"})
-        await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 1_100_000)
+        task_id = await add(node, f"{server.url}/old", options=ONE_CONNECTION)
+        await wait_for_parts(node, task_id)
         assert (await node.post(f"/tasks/{task_id}/relink", {"url": f"{server.url}/new"}))[0] == 200
         is_new = await content(node, await ended(node, task_id)) == NEW
     assert is_new
@@ -168,42 +189,45 @@ async def length_comes_or_goes(node: Node, *, has_length_first: bool) -> None:
 
 
 async def file_is_deselected(node: Node) -> None:
-    async with scripted(lambda request: file(request, OLD)) as server:
+    change = Change()
+    async with scripted(lambda request: change.file(request, OLD)) as server:
         document = base64.b64encode(metalink(f"{server.url}/f", "", "d/a.bin", "d/b.bin")).decode()
-        task_id = await add(node, metalink=document, options=SLOW)
-        await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 2_500_000)
-        await node.call("PATCH", f"/tasks/{task_id}", {"options": {"select-file": "1", "max-download-limit": None}})
+        task_id = await add(node, metalink=document, options=ONE_CONNECTION)
+        await wait_for_parts(node, task_id, 2)
+        change.is_made = True
+        await node.call("PATCH", f"/tasks/{task_id}", {"options": {"select-file": "1"}})
         assert [one["length"] for one in (await ended(node, task_id))["files"]] == [len(OLD)]
 
 
 async def link_to_metalink_leads_to_the_file(node: Node) -> None:
+    change = Change()
+
     def serve(request: Request) -> Response:
         if request.path == "/mirror":
-            return Response(404) if is_direct else file(request, OLD)
-        if is_direct:
+            return Response(404) if change.is_made else change.file(request, OLD)
+        if change.is_made:
             return file(request, NEW)
         return Response(200, {"Content-Type": "application/metalink4+xml"}, metalink(f"{server.url}/mirror"))
 
-    is_direct: list[bool] = []
     async with scripted(serve) as server:
-        task_id = await add(node, f"{server.url}/get", options=SLOW)
-        is_new = await change_during_pause(node, task_id, lambda: is_direct.append(True)) == NEW
+        task_id = await add(node, f"{server.url}/get", options=ONE_CONNECTION)
+        is_new = await change.make_during_pause(node, task_id) == NEW
     assert is_new
 
 
 async def first_bytes_come_after_another_range(node: Node) -> None:
     """The next version has the same size and date, as on another machine of the site, but other first bytes."""
-    versions = [OLD]
+    change, new = Change(), OLD[::-1]
 
     async def serve(request: Request) -> Response:
         await asyncio.sleep(0.2 if request.headers.get("Range", "bytes=0").startswith("bytes=0") else 0)
-        headers = {"ETag": f'"{len(versions)}"', "Last-Modified": "Wed, 01 Jan 2025 00:00:00 GMT"}
-        return file(request, versions[-1], headers)
+        number, body = (2, new) if change.is_made else (1, OLD)
+        return change.file(request, body, {"ETag": f'"{number}"', "Last-Modified": "Wed, 01 Jan 2025 00:00:00 GMT"})
 
     async with scripted(serve) as server:
         document = base64.b64encode(metalink(f"{server.url}/f", f"<size>{len(OLD)}</size>")).decode()
-        task_id = await add(node, metalink=document, options=SLOW | {"split": "2"})
-        is_new = await change_during_pause(node, task_id, lambda: versions.append(OLD[::-1])) == OLD[::-1]
+        task_id = await add(node, metalink=document, options={"split": "2"})
+        is_new = await change.make_during_pause(node, task_id) == new
     assert is_new
 
 
@@ -285,7 +309,7 @@ async def test_pause_works_with_a_server_that_allows_one_connection(node: Node) 
         return response
 
     async with scripted(serve) as server:
-        task_id = await add(node, f"{server.url}/f.bin", options={"split": "1"})
+        task_id = await add(node, f"{server.url}/f.bin", options=ONE_CONNECTION)
         await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 1_100_000)
         await node.post(f"/tasks/{task_id}/pause")
         await until(lambda: not server.sending, "the server has noticed the pause")
@@ -303,21 +327,19 @@ async def test_link_that_leads_to_a_metalink_for_a_while_completes_with_one_vers
             if description is not None and request.path == "/f.bin":
                 document = metalink(f"{server.url}/mirror", description)
                 return Response(200, {"Content-Type": "application/metalink4+xml"}, document)
-            return file(request, body, {"ETag": f'"{hashlib.sha256(body).hexdigest()}"'})
+            response = file(request, body, {"ETag": f'"{hashlib.sha256(body).hexdigest()}"'})
+            return unfinished(response) if len(stages) > 1 else response
 
         async with scripted(serve) as server:
-            task_id, done = await add(node, f"{server.url}/f.bin", options=SLOW), 0
-            while len(stages) > 1:
-                task = await wait_for(node, task_id, partial(has_more_than, done + 1_100_000))
+            task_id = await add(node, f"{server.url}/f.bin", options=ONE_CONNECTION)
+            for number in range(1, len(stages)):
+                await wait_for_parts(node, task_id, number)
                 assert (await node.post(f"/tasks/{task_id}/pause"))[0] == 200
                 await wait_for(node, task_id, lambda task: not task["connections"])
-                done, stages = task["completed_bytes"], stages[1:]
+                stages = stages[1:]
                 await node.post(f"/tasks/{task_id}/resume")
             is_last = await content(node, await ended(node, task_id)) == stages[0][0]
         assert is_last, "completed with two versions"
-
-    def has_more_than(count: int, task: Task) -> bool:
-        return bool((task["completed_bytes"] or 0) > count)
 
     old, new = OLD * 2, NEW * 2
     checksum = f'<size>{len(new)}</size><hash type="sha-256">{hashlib.sha256(new).hexdigest()}</hash>'
@@ -330,12 +352,14 @@ async def test_link_that_leads_to_a_metalink_for_a_while_completes_with_one_vers
 
 async def test_metalink_behind_a_metalink_resumes(node: Node) -> None:
     def serve(request: Request) -> Response:
-        listed = {"/outer.meta4": "inner.meta4", "/inner.meta4": "f.bin"}.get(request.path)
-        return Response(200, {}, metalink(f"{server.url}/{listed}", "", listed)) if listed else file(request, OLD)
+        if listed := {"/outer.meta4": "inner.meta4", "/inner.meta4": "f.bin"}.get(request.path):
+            return Response(200, {}, metalink(f"{server.url}/{listed}", "", listed))
+        return change.file(request, OLD)
 
+    change = Change()
     async with scripted(serve) as server:
-        task_id = await add(node, f"{server.url}/outer.meta4", options=SLOW)
-        is_whole = await change_during_pause(node, task_id, lambda: None) == OLD
+        task_id = await add(node, f"{server.url}/outer.meta4", options=ONE_CONNECTION)
+        is_whole = await change.make_during_pause(node, task_id) == OLD
     assert is_whole and "Range" in server.requests[-1].headers
 
 
@@ -351,7 +375,7 @@ async def test_reader_gets_no_second_version_that_only_the_checksum_will_reveal(
 
     is_replaced, checksum = asyncio.Event(), f"sha-256={hashlib.sha256(salted(OLD)).hexdigest()}"
     async with scripted(serve) as server:
-        task_id = await add(node, f"{server.url}/f.bin", options={"split": "1"}, checksum=checksum)
+        task_id = await add(node, f"{server.url}/f.bin", options=ONE_CONNECTION, checksum=checksum)
         await wait_for(node, task_id, lambda task: task["completed_bytes"])
         url = f"http://{node.address}/tasks/{task_id}/files/1"
         async with aiohttp.request("GET", url, headers={"Range": "bytes=0-1999999"}) as response:

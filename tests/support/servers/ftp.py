@@ -95,7 +95,8 @@ class Scripted:
     """Serves `body` at every path. Made by `scripted`.
 
     `replies`: replace the usual ones, by command; the greeting has none. `replacement`: the next transfer breaks off at half,
-    and then this is the body. `offsets`: where each transfer began. `max_clients`: further logins are refused.
+    and then this is the body. `stalls`: the next transfer stays silent at half, until the client hangs up. `offsets`: where
+    each transfer began. `max_clients`: further logins are refused.
     """
 
     def __init__(self, body: bytes) -> None:
@@ -103,6 +104,7 @@ class Scripted:
         self.body, self.year = body, 2020
         self.replies: dict[str, str] = {}
         self.replacement: bytes | None = None
+        self.stalls = False
         self.offsets: list[int] = []
         self.max_clients = 100
         self.handlers: set[asyncio.Task[None]] = set()
@@ -115,14 +117,14 @@ class Scripted:
         self.handlers.add(asyncio.create_task(self._serve(reader, writer)))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        accepted: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
+        accepted: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
         has_ended = False
 
-        def accept_data(_: asyncio.StreamReader, data: asyncio.StreamWriter) -> None:
+        def accept_data(client: asyncio.StreamReader, data: asyncio.StreamWriter) -> None:
             if has_ended:  # asyncio reports a connection a few steps after it has accepted it.
                 data.close()
             else:
-                accepted.put_nowait(data)
+                accepted.put_nowait((client, data))
 
         passive = await asyncio.start_server(accept_data, "127.0.0.1", 0)
         high, low = divmod(passive.sockets[0].getsockname()[1], 256)
@@ -141,7 +143,7 @@ class Scripted:
                     reply = (usual | self.replies).get(verb, "500 Unknown")
                     writer.write(f"{reply}\r\n".encode())
                     if reply.startswith("150"):
-                        has_failed = await self._send(await accepted.get(), offset)
+                        has_failed = await self._send(*await accepted.get(), offset)
                         writer.write(b"451 Read error\r\n" if has_failed else b"226 Done\r\n")
                     if not (line := await reader.readline()):
                         return
@@ -151,22 +153,26 @@ class Scripted:
                 has_ended = True
                 self._clients.discard(writer)
                 while not accepted.empty():
-                    accepted.get_nowait().close()
+                    accepted.get_nowait()[1].close()
 
-    async def _send(self, data: asyncio.StreamWriter, offset: int) -> bool:
+    async def _send(self, client: asyncio.StreamReader, data: asyncio.StreamWriter, offset: int) -> bool:
         """Return whether the transfer has broken off."""
         self.offsets.append(offset)
         body, replacement, self.replacement = self.body, self.replacement, None
-        data.write(body[offset : len(body) // 2 if replacement else None])
-        data.close()
+        stalls, self.stalls = self.stalls, False
+        is_cut = stalls or replacement is not None
+        data.write(body[offset : len(body) // 2 if is_cut else None])
         if replacement:
             self.replace(replacement)
         try:
+            with contextlib.closing(data):
+                if stalls:
+                    await client.read()
             await data.wait_closed()
         finally:
             if data.transport.get_write_buffer_size():
                 data.transport.abort()
-        return replacement is not None
+        return is_cut
 
 
 @asynccontextmanager
