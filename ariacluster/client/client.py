@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 
 from msgspec.structs import replace
 
-from ariacluster.client.transport import NotReached, RequestQuota, Stream, Transport
+from ariacluster.client.transport import CONNECT_TIMEOUT_S, NotReached, RequestQuota, Stream, Transport
 from ariacluster.domain.errors import AriaClusterError, FileChanged, InvalidInput, Unauthorized
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
@@ -117,6 +117,7 @@ class NodeClient:
         url: str,
         *,
         deadline: float = DEADLINE_S,
+        connect_timeout: float | None = CONNECT_TIMEOUT_S,
         client: str = "",
         token: str = "",
         as_owner: bool = False,
@@ -129,6 +130,7 @@ class NodeClient:
         Args:
             url: The base URL of the node.
             deadline: The seconds that one call may take, including retries.
+            connect_timeout: The seconds after which a silent address counts as having no machine. None if it surely has one.
             client: The name under which the history shows this client's changes, such as `cli@laptop`.
             token: A token or session.
             as_owner: Whether to send the owner token to a node of this user on this machine. The client then needs no other
@@ -144,6 +146,7 @@ class NodeClient:
             url,
             deadline,
             client,
+            connect_timeout=connect_timeout,
             token=token,
             as_owner=as_owner,
             quota=quota,

@@ -155,6 +155,7 @@ class Transport:
         deadline: float,
         client: str = "",
         *,
+        connect_timeout: float | None = CONNECT_TIMEOUT_S,
         token: str = "",
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
@@ -173,6 +174,7 @@ class Transport:
         self.log_in = log_in
         """Returns a token for a request that was refused for lack of one, or else an empty string."""
         self._client_name = client
+        self._connect_timeout = connect_timeout
         self._as_owner = as_owner
         self._quota = quota
         self._confirm_nodes = confirm_nodes
@@ -374,7 +376,7 @@ class Transport:
             connector=self._new_connector(),
             cookie_jar=aiohttp.DummyCookieJar(),
             middlewares=[_without_hidden_retry],
-            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
+            timeout=aiohttp.ClientTimeout(connect=self._connect_timeout),
             skip_auto_headers=["Accept-Encoding", "Content-Type"],
             auto_decompress=False,
             read_bufsize=READ_SIZE,

@@ -104,15 +104,15 @@ class Store:
         self.url = url
         self._request_quota = Quota(*visitor_limits.NODE_REQUESTS)
         self._batch_limit = ConcurrencyLimit(visitor_limits.MAX_CONCURRENT_BATCHES)
-        self._visitor_client = NodeClient(
-            url, client="web", quota=self._count_request, confirm_nodes=self._confirm_nodes
-        )
+        # The node runs on this machine. If a connection is slow, this process or the node is only busy.
+        node_client = partial(NodeClient, url, connect_timeout=None)
+        self._visitor_client = node_client(client="web", quota=self._count_request, confirm_nodes=self._confirm_nodes)
         self._token = token
         # The client of each visitor is cached, because a client retries for longer once it has reached its node.
         self._client_for: Callable[[str, str], NodeClient] = lru_cache(self._new_client)
-        self._own_client = NodeClient(url, client="web", token=token, quota=self._count_request)
+        self._own_client = node_client(client="web", token=token, quota=self._count_request)
         """The client with the node's owner token."""
-        self._access_client = NodeClient(url)
+        self._access_client = node_client()
         self._clients_ready = asyncio.Event()
         self._login_limit = ConcurrencyLimit(1)
         self._visitor_check_limit = ConcurrencyLimit(visitor_limits.ACCESS_CHECKS.per_visitor)

@@ -167,15 +167,15 @@ async def test_refused_connection_says_what_to_do() -> None:
     assert by_code("not_reached") is NotReached
 
 
-async def test_host_that_drops_packets_is_tried_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "CONNECT_TIMEOUT_S", 0.3)
+async def test_host_that_drops_packets_is_tried_once() -> None:
     with contextlib.ExitStack() as sockets:
         full = sockets.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
         for _ in range(3):  # Linux drops further SYNs once the backlog is full
             waiting = sockets.enter_context(socket.socket())
             waiting.setblocking(False)
             waiting.connect_ex(full.getsockname())
-        async with NodeClient(f"http://127.0.0.1:{full.getsockname()[1]}", deadline=60) as client:
+        url = f"http://127.0.0.1:{full.getsockname()[1]}"
+        async with NodeClient(url, deadline=60, connect_timeout=0.3) as client:
             began = time.monotonic()
             with pytest.raises(NotReached, match=r"timed out.*ariacluster up"):
                 await client.status()

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from nicegui import Client
 
+from ariacluster.client.transport import CONNECT_TIMEOUT_S
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster_node.state.commands import UpdateSettings
@@ -229,6 +230,19 @@ class TestServer:
         pruning = asyncio.create_task(app.prune_clients())
         await until(lambda: not Client.instances, "the pages are deleted")
         pruning.cancel()
+
+    async def test_slow_connection_to_the_node_only_delays_a_page(
+        self, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        connect, busy_until = loop.sock_connect, loop.time() + CONNECT_TIMEOUT_S + 1
+
+        async def connect_late(*arguments: Any) -> None:
+            await asyncio.sleep(busy_until - loop.time())
+            await connect(*arguments)
+
+        monkeypatch.setattr(loop, "sock_connect", connect_late)
+        assert (await visitor.user.http_client.get("/")).status_code == 200
 
     async def test_health_check_does_not_build_a_page(self, visitor: Visitor) -> None:
         answer = await visitor.user.http_client.get("/healthz", headers={"Host": "probe.example"})
