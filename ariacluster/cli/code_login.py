@@ -11,7 +11,8 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.prompt import can_ask
 from ariacluster.client import saved_logins
 from ariacluster.client.address import TOKEN_VARIABLE, URL_VARIABLE
-from ariacluster.client.client import NodeClient, node_urls
+from ariacluster.client.client import NodeClient
+from ariacluster.client.failover import node_urls
 from ariacluster.client.saved_logins import SavedLogin
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unauthorized

@@ -10,8 +10,8 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.client.failover import Failover
+from ariacluster.client.client import NodeClient
+from ariacluster.client.failover import Failover, node_urls
 from ariacluster.domain.causes import Cause, cause_of, waits_after_suspect_answer
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState, Trouble

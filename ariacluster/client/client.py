@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from ariacluster.client.transport import CONNECT_TIMEOUT_S, NotReached, RequestQuota, Stream, Transport
 from ariacluster.domain.errors import AriaClusterError, FileChanged, InvalidInput, Unauthorized
-from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol import routes
 from ariacluster.protocol.cluster_resources import (
@@ -178,7 +177,7 @@ class NodeClient:
         return self._transport.is_stale
 
     def switch_to(self, url: str, *, token: str | None = None) -> None:
-        """Send further requests to another node of the cluster, with another `token` if one is given; see `node_urls`."""
+        """Send further requests to another node of the cluster, with another `token` if one is given."""
         self.url = self._transport.url = url
         if token is not None:
             self._transport.token = token
@@ -786,17 +785,3 @@ def _query(**values: str | int | None) -> dict[str, str]:
 
 def _idempotency_header(key: str | None) -> dict[str, str]:
     return {routes.IDEMPOTENCY_KEY: key or os.urandom(16).hex()}
-
-
-def node_urls(url: str, nodes: Iterable[NodeResource], *, with_offline: bool = False) -> list[str]:
-    """Return `url`, followed by the URLs of the other nodes as fallbacks. By default, those are the online ones.
-
-    HTTPS never falls back to HTTP, which would expose the token.
-    """
-    listed = [node for node in nodes if with_offline or node.status != "offline"]
-    if url.startswith("https:"):
-        others = [node.https_url for node in listed if node.https_url]
-    else:
-        addresses = (host_port(node.address, node.port) for node in listed)
-        others = [f"http://{address}" for address in addresses if is_address(address)]
-    return list(dict.fromkeys([url, *others]))

@@ -15,8 +15,8 @@ from yarl import URL
 from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.address import bearer_header
-from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.client.failover import Failover
+from ariacluster.client.client import NodeClient
+from ariacluster.client.failover import Failover, node_urls
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import Unauthorized

@@ -5,13 +5,15 @@ keeps a ticket, and exchanges it for a login when another node refuses it.
 """
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from types import TracebackType
 from typing import Self
 
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.member import host_port, is_address
+from ariacluster.protocol.cluster_resources import NodeResource
 
 TICKET_RENEWAL_S = 600.0
 """Seconds between two tickets. Each lasts an hour, so several renewals in a row may fail."""
@@ -96,3 +98,17 @@ class Failover:
                 async with NodeClient(node_url, deadline=REQUEST_TIMEOUT_S, token=self._sessions[url]) as node:
                     await node.logout()
                 return
+
+
+def node_urls(url: str, nodes: Iterable[NodeResource], *, with_offline: bool = False) -> list[str]:
+    """Return `url`, followed by the URLs of the other nodes as fallbacks. By default, those are the online ones.
+
+    HTTPS never falls back to HTTP, which would expose the token.
+    """
+    listed = [node for node in nodes if with_offline or node.status != "offline"]
+    if url.startswith("https:"):
+        others = [node.https_url for node in listed if node.https_url]
+    else:
+        addresses = (host_port(node.address, node.port) for node in listed)
+        others = [f"http://{address}" for address in addresses if is_address(address)]
+    return list(dict.fromkeys([url, *others]))

@@ -18,7 +18,8 @@ import pytest
 import pytest_asyncio
 
 from ariacluster.client import local_nodes
-from ariacluster.client.client import NodeClient, node_urls
+from ariacluster.client.client import NodeClient
+from ariacluster.client.failover import node_urls
 from ariacluster_node.api.server.client_limits import MAX_SILENT_CONNECTIONS
 from tests.support import locked, ports, processes
 from tests.support.cli import ariacluster
