@@ -89,8 +89,8 @@ async def test_refused_subfolder_is_not_taken_for_an_empty_one(monkeypatch: pyte
     async with ftp.scripted(FILE + b"type=dir; private\r\n") as server:
         send, server.replies = server._send, {"MLSD": "150 OK", "LIST": "150 OK"}
 
-        async def send_then_refuse(data: asyncio.StreamWriter, offset: int) -> bool:
-            await send(data, offset)
+        async def send_then_refuse(client: asyncio.StreamReader, data: asyncio.StreamWriter, offset: int) -> bool:
+            await send(client, data, offset)
             server.body, server.replies["MLSD"] = b"", "550 Permission denied"  # as ProFTPD does
             return False
 
@@ -103,8 +103,8 @@ async def test_each_refused_subfolder_is_named(monkeypatch: pytest.MonkeyPatch, 
     async with ftp.scripted(FILE + b"type=dir; x\r\ntype=dir; y\r\ntype=dir; z\r\n") as server:
         send, server.replies = server._send, {"MLSD": "150 OK"}
 
-        async def send_then_refuse(data: asyncio.StreamWriter, offset: int) -> bool:
-            await send(data, offset)
+        async def send_then_refuse(client: asyncio.StreamReader, data: asyncio.StreamWriter, offset: int) -> bool:
+            await send(client, data, offset)
             server.replies["CWD"] = reply
             return False
 
