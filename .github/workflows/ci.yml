@@ -25,6 +25,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: pip install uv # It provides the current Python.
       - run: .ci/run
 

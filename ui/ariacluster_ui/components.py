@@ -1,4 +1,4 @@
-"""The Python side of the Vue components in `static/js`.
+"""The Python side of the Vue components in `ui/frontend`.
 
 Each docstring names the component's props, the events that it emits to Python, and the messages that it receives from
 Python (see `Layout.send`).
@@ -7,7 +7,7 @@ Python (see `Layout.send`).
 from ariacluster_ui.assets import VueComponent
 
 
-class AppFrame(VueComponent, script="layout/app_frame"):
+class AppFrame(VueComponent):
     """The parts around every page: the navigation, the notice about a lost connection, and the toasts.
 
     The prop `hasLogin` says whether the browser can log out. The message `ticket` lets the page move to another node.
@@ -20,7 +20,7 @@ class AppFrame(VueComponent, script="layout/app_frame"):
     """
 
 
-class PageHeader(VueComponent, script="layout/page_header"):
+class PageHeader(VueComponent):
     """The title of a page, the state of the cluster and, if something needs the user, a banner.
 
     Events:
@@ -30,7 +30,7 @@ class PageHeader(VueComponent, script="layout/page_header"):
     """
 
 
-class EmptyState(VueComponent, script="controls/empty_state"):
+class EmptyState(VueComponent):
     """A placeholder where there is nothing to show.
 
     The props `icon`, `heading` and `text` are its content. `action` is the label of a link, and `to` is the link's path.
@@ -40,7 +40,7 @@ class EmptyState(VueComponent, script="controls/empty_state"):
 # -- dashboard
 
 
-class FirstSteps(VueComponent, script="dashboard/first_steps"):
+class FirstSteps(VueComponent):
     """Cards that tell a new user what to do first, shown while the cluster has no downloads.
 
     It emits `add` to add downloads, `invite` to add a node, and `phone` like `AccessSettings`.
@@ -48,18 +48,18 @@ class FirstSteps(VueComponent, script="dashboard/first_steps"):
     """
 
 
-class Newcomers(VueComponent, script="dashboard/newcomers"):
+class Newcomers(VueComponent):
     """Cards with the nodes and browsers that wait to be allowed in, and with the code of a node that works alone.
 
     It emits `allow` with an entered code. The props `busy` and `error` and the message `code_allowed` are the answer.
     """
 
 
-class NeedsAttention(VueComponent, script="dashboard/needs_attention"):
+class NeedsAttention(VueComponent):
     """A banner with the number of downloads that need the user. It emits `retry` to retry all of them."""
 
 
-class KeyFigures(VueComponent, script="dashboard/key_figures"):
+class KeyFigures(VueComponent):
     """The dashboard's cards with the cluster's speeds, its download slots and its free space.
 
     It emits `load` to ask for the prop `destination`, which says where new files go: `nodes` has the names of those nodes, and
@@ -67,33 +67,33 @@ class KeyFigures(VueComponent, script="dashboard/key_figures"):
     """
 
 
-class SpeedChart(VueComponent, script="dashboard/speed_chart"):
+class SpeedChart(VueComponent):
     """A chart of the download speed of each node. With the prop `node`, it shows only that node."""
 
 
-class ClusterMap(VueComponent, script="map/cluster_map"):
+class ClusterMap(VueComponent):
     """The internet and all nodes, with an arrow for each flow between them. `NodeCards` shows it, too."""
 
 
-class FastestDownloads(VueComponent, script="dashboard/fastest_downloads"):
+class FastestDownloads(VueComponent):
     """The dashboard's list of the running downloads that are fastest right now."""
 
 
-class Statistics(VueComponent, script="dashboard/statistics"):
+class Statistics(VueComponent):
     """A chart of the downloaded bytes per day, and how much of each data cap is used.
 
     The URL parameters `by` and `span` choose the view. It emits `load`, and receives the answer as `statistics`.
     """
 
 
-class LatestEvents(VueComponent, script="activity/latest_events"):
+class LatestEvents(VueComponent):
     """A short list of the latest history entries. With the prop `node`, it shows only those about that node."""
 
 
 # -- nodes
 
 
-class NodeCards(VueComponent, script="nodes/node_list"):
+class NodeCards(VueComponent):
     """The map of the cluster, and one card for each node.
 
     Events:
@@ -103,18 +103,18 @@ class NodeCards(VueComponent, script="nodes/node_list"):
     """
 
 
-class NodeHeader(VueComponent, script="nodes/node_page_header"):
+class NodeHeader(VueComponent):
     """The top of the page of one `node`: its state, facts and buttons. It emits `action`, like `NodeCards`."""
 
 
-class NodeTasks(VueComponent, script="nodes/node_page_tasks"):
+class NodeTasks(VueComponent):
     """The list of the downloads that run on one `node`. It receives its rows as `node_tasks`."""
 
 
 # -- downloads
 
 
-class AddDownloads(VueComponent, script="add_dialog/form"):
+class AddDownloads(VueComponent):
     """The dialog for new downloads. It is on every page and opens when the user pastes or drops links or files.
 
     Events:
@@ -127,7 +127,7 @@ class AddDownloads(VueComponent, script="add_dialog/form"):
     """
 
 
-class TaskList(VueComponent, script="task_list/table"):
+class TaskList(VueComponent):
     """One page of the list of downloads. The URL parameters `show`, `q`, `node`, `tag`, `ids`, `sort` and `page` are its view.
 
     Props:
@@ -143,7 +143,7 @@ class TaskList(VueComponent, script="task_list/table"):
     """
 
 
-class TaskDetail(VueComponent, script="task_page/task_page"):
+class TaskDetail(VueComponent):
     """The page of one download. The prop `icons` has the icon of each action.
 
     Events:
@@ -161,14 +161,14 @@ class TaskDetail(VueComponent, script="task_page/task_page"):
 # -- other pages
 
 
-class Activity(VueComponent, script="activity/activity_page"):
+class Activity(VueComponent):
     """The history of the cluster, by day. The prop `filters` has the kinds of events that each filter shows.
 
     It emits `older` when the user scrolls to the end, and receives the answer as `older_events`.
     """
 
 
-class ConnectProgram(VueComponent, script="settings/connect_program"):
+class ConnectProgram(VueComponent):
     """The values to enter in an aria2 client such as Sonarr. The URL parameter `program` names the client.
 
     Events:
@@ -179,7 +179,7 @@ class ConnectProgram(VueComponent, script="settings/connect_program"):
     """
 
 
-class AccessSettings(VueComponent, script="settings/access"):
+class AccessSettings(VueComponent):
     """The settings' section with the password, the `tokens` of browsers and programs, and the `logins` of servers.
 
     The prop `hasLogin` is the same as in `AppFrame`.
@@ -195,7 +195,7 @@ class AccessSettings(VueComponent, script="settings/access"):
     """
 
 
-class SettingsForm(VueComponent, script="settings/form"):
+class SettingsForm(VueComponent):
     """The form with the settings of the cluster and of this browser.
 
     The prop `values` has the cluster's settings as text. The slots `access` and `programs` take two further sections.

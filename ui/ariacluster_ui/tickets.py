@@ -1,6 +1,6 @@
 """Give each connected tab a ticket, with which it takes its login to another node if this one fails.
 
-A tab needs the ticket beforehand, because a failed node can't create one. `static/js/layout/connection_lost.js` uses it.
+A tab needs the ticket beforehand, because a failed node can't create one. `ConnectionMessage.vue` uses it.
 """
 
 from nicegui import ui

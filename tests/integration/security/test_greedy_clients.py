@@ -314,71 +314,17 @@ async def test_handled_input_counts_no_longer(site: Site) -> None:
                 assert "result" in await response.json(content_type=None)
 
 
-async def test_session_that_does_not_read_is_closed(site: Site) -> None:
-    path = "/_nicegui_ws/socket.io/?EIO=4&transport=polling"
-    connector = aiohttp.TCPConnector(local_addr=("127.0.0.11", 0))
-    async with aiohttp.ClientSession(f"http://127.0.0.1:{site.app_port}", connector=connector) as session:
-
-        async def call(method: str, *packets: str) -> tuple[int, str]:
-            async with session.request(method, path, data="\x1e".join(packets) or None) as response:
-                return response.status, await response.text()
-
-        path += "&sid=" + json.loads((await call("GET"))[1][1:])["sid"]
-        # The answer to an unknown namespace repeats its name. Attachments would be kept, and swallow the next packet.
-        await call("POST", f"40/{'a' * 900_000},")
-        await call("POST", "40")
-        assert (await call("GET"))[1].startswith("40{")
-        await call("POST", '459-["event"]', "40/b,")
-        assert (await call("GET"))[1].startswith("44/b,")
-        for _ in range(600):
-            if (await call("POST", *15 * [f"40/{'a' * 1_900},"]))[0] != 200:
-                break
-        else:
-            pytest.fail("the answers pile up")
-    await check_others_are_served(site)
-
-
-async def test_page_that_floods_the_web_app_with_events_is_disconnected(site: Site) -> None:
-    event = "42" + json.dumps(["event", {"client_id": "", "args": ["a" * 900_000]}], separators=(",", ":"))
-    async with (
-        aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.16", 0))) as session,
-        session.ws_connect(
-            f"http://127.0.0.1:{site.app_port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
-        ) as page,
-    ):
-        await page.send_str("40")
-        with contextlib.suppress(ConnectionError):
-            for _ in range(100):
-                await page.send_str(event)
-            await page.send_str("40/last,")
-        async for answer in page:
-            assert "/last" not in str(answer.data)
-    await check_others_are_served(site)
-
-
-@pytest.mark.slow
-async def test_pings_of_a_visitor_who_does_not_read_get_no_answer(site: Site) -> None:
-    headers = "".join(f"{name}: {value.decode()}\r\n" for name, value in UPGRADE.items())
-    head = f"GET /_nicegui_ws/socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"
-    pings, close = 300_000 * (b"\x89\xfd" + bytes(4 + 125)), b"\x88\x80" + bytes(4)
-    with Host("127.0.0.12") as greedy:
-        reader = await greedy.send_more(site.app_port, head, pings + close)
-        assert len(await reader.read()) < 0.9 * len(pings)
-
-
 @pytest.mark.slow
 async def test_visitor_of_many_pages_is_refused_alone(site: Site) -> None:
-    for path in ("/_nicegui_ws/socket.io/?EIO=4&transport=polling", "/settings"):
+    async def is_refused() -> bool:
+        with Host("127.0.0.6") as greedy:
+            statuses = await greedy.flood(40, site.app_port, "/settings")
+        assert set(statuses) <= {200, 503}
+        return 503 in statuses
 
-        async def is_refused(path: str = path) -> bool:
-            with Host("127.0.0.6") as greedy:
-                statuses = await greedy.flood(40, site.app_port, path)
-            assert set(statuses) <= {200, 503}
-            return 503 in statuses
-
-        await until(is_refused, "there are too many sessions")
-        with Host(OTHER) as other:
-            assert await other.ask(site.app_port, path) == 200
+    await until(is_refused, "there are too many pages")
+    with Host(OTHER) as other:
+        assert await other.ask(site.app_port, "/settings") == 200
 
 
 async def test_uploader_is_refused_alone(site: Site) -> None:

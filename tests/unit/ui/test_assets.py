@@ -1,19 +1,24 @@
 """Static files of the web app: icons and CSS classes exist, URLs change with the content, nothing is loaded from elsewhere."""
 
+import json
 import re
 from pathlib import Path
 
+import nicegui
 import pytest
+from packaging.version import Version
 
 from ariacluster.domain import task
-from ariacluster_ui import assets, bundle
+from ariacluster_ui import assets, components
+from ariacluster_ui.form_dialog import Dialog
 from ariacluster_ui.presenters.activity import EVENT_ICONS
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.tasks import STATUS_ICONS
 
-TEMPLATES = sorted(assets.SCRIPTS.rglob("*.vue"))
-SCRIPTS = [*sorted(assets.SCRIPTS.rglob("*.js")), *TEMPLATES]
-SHEETS = sorted(assets.STATIC.rglob("*.css"))
+SOURCES = Path(__file__).parents[3] / "ui" / "frontend" / "src"
+TEMPLATES = sorted(SOURCES.rglob("*.vue"))
+SCRIPTS = [*sorted(SOURCES.rglob("*.js")), assets.STATIC / "first_paint.js", *TEMPLATES]
+SHEETS = sorted(SOURCES.rglob("*.css"))
 ICONS = set(re.findall(r'<symbol id="i-([\w-]+)"', (assets.STATIC / "icons.svg").read_text()))
 
 
@@ -63,55 +68,45 @@ TRANSITIONS = ("bulk", "connection", "toast")
 """Vue adds classes such as `ac-toast-enter-from`."""
 
 
-def test_linked_files_exist() -> None:
-    assert {sheet.stem for sheet in SHEETS} == set(assets.STYLE_SHEETS)
+def test_every_style_sheet_is_imported() -> None:
+    imported = re.findall(r'@import "\./(.+)";', (SOURCES / "css" / "index.css").read_text())
+    assert {sheet.name for sheet in SHEETS} == {"index.css", *imported}
 
 
-def test_modules_use_only_forms_that_the_bundle_knows_and_names_that_exist() -> None:
-    modules = bundle.read_modules(assets.SCRIPTS)
-    for name, module in modules.items():
-        assert not re.findall(r"^(?:import|export) .*", module.code, re.MULTILINE), name
-        for source, names in module.imports.items():
-            assert source == "vue" or names <= modules[source].exports, name
-    assert "window.AC_COMPONENTS" in bundle.join(modules, {}), "it raises for a circle of imports"
+def test_every_component_is_imported() -> None:
+    imported = re.findall(r'"@/(.+\.vue)"', "\n".join(path.read_text() for path in SCRIPTS))
+    assert {path.relative_to(SOURCES).as_posix() for path in TEMPLATES} == set(imported)
 
 
-def test_bundle_leaves_out_lines_of_comments(tmp_path: Path) -> None:
-    (tmp_path / "index.js").write_text('// About.\nexport const a = "ftp://b";\n  // Indented.\n')
-    assert bundle.read_modules(tmp_path)[bundle.PACKAGE].code == 'const a = "ftp://b";\nreturn { a: a };'
+def test_every_element_has_a_component() -> None:
+    exported = re.findall(r"default as (\w+)", (SOURCES / "components.js").read_text())
+    elements = [*vars(components).values(), Dialog]
+    names = {kind.__name__ for kind in elements if isinstance(kind, type) and assets.VueComponent in kind.__bases__}
+    assert names == set(exported)
 
 
-def test_bundle_has_a_template_without_its_indentation(tmp_path: Path) -> None:
-    (tmp_path / "index.js").write_text('import template from "ariacluster/note.vue";\n')
-    (tmp_path / "note.vue").write_text('<template>\n  <p class="a">\n    // `b`\n  </p>\n  <hr>\n</template>\n')
-    modules = bundle.read_modules(tmp_path)
-    assert modules[bundle.PACKAGE].code.startswith('const template = modules["ariacluster/note.vue"].default;')
-    assert modules["ariacluster/note.vue"].code == r'return { default: "<p class=\"a\">\n// `b`\n</p><hr>" };'
+def test_vue_is_not_newer_than_that_of_nicegui() -> None:
+    """The build runs on the Vue that NiceGUI brings, which lacks the helpers that a newer compiler may call."""
+    built_with = json.loads((SOURCES.parent / "package.json").read_text())["devDependencies"]["vue"]
+    header = (Path(nicegui.__file__).parent / "static" / "vue.esm-browser.prod.js").read_text()[:100]
+    assert Version(built_with) <= Version(re.findall(r"vue v(\S+)", header)[0])
 
 
-def test_every_template_is_imported() -> None:
-    imported = {name for module in bundle.read_modules(assets.SCRIPTS).values() for name in module.imports}
-    templates = {f"{bundle.PACKAGE}/{path.relative_to(assets.SCRIPTS).as_posix()}" for path in TEMPLATES}
-    assert templates == {name for name in imported if name.endswith(".vue")}
-
-
-@pytest.mark.parametrize("template", TEMPLATES, ids=name_of)
-def test_vue_file_has_only_a_template_that_needs_no_indentation(template: Path) -> None:
-    text = template.read_text()
-    assert text.startswith("<template>\n")
-    assert text.endswith("\n</template>\n")
-    assert not re.search(r"<(pre|script|style)\b", text)
+def test_lock_file_names_no_registry() -> None:
+    packages = json.loads((SOURCES.parent / "package-lock.json").read_text())["packages"]
+    assert [name for name, package in packages.items() if "resolved" in package] == []
 
 
 @pytest.mark.parametrize("template", TEMPLATES, ids=name_of)
 def test_expressions_in_templates_are_plain(template: Path) -> None:
     """The linter doesn't read templates, so its rules against nested conditions and `one` don't reach there."""
-    expressions = re.findall(r'\{\{.*?\}\}|="[^"]*"', template.read_text(), re.DOTALL)
+    markup = template.read_text().partition("</script>")[2]
+    expressions = re.findall(r'\{\{.*?\}\}|="[^"]*"', markup, re.DOTALL)
     assert [text for text in expressions if text.count(" ? ") > 1 or re.search(r"\bone\b", text)] == []
 
 
 def test_browser_has_the_same_sets_of_statuses_as_the_node() -> None:
-    lists = re.findall(r"export const (\w+) = \[(.*)\];", (assets.SCRIPTS / "task_states.js").read_text())
+    lists = re.findall(r"export const (\w+) = \[(.*)\];", (SOURCES / "task_states.js").read_text())
     assert {name: set(re.findall(r"\w+", statuses)) for name, statuses in lists} == {
         "ASSIGNED": task.ASSIGNED,
         "DOWNLOADED": task.DOWNLOADED,
@@ -122,11 +117,12 @@ def test_browser_has_the_same_sets_of_statuses_as_the_node() -> None:
 
 def test_urls_contain_a_hash_of_the_content() -> None:
     head = assets.head_html("/aria")
-    assert f'href="/aria/static/{assets.VERSION}/all.css"' in head
+    assert f'href="/aria/static/{assets.VERSION}/dist/main.css"' in head
+    assert f'src="/aria/static/{assets.VERSION}/dist/main.js"' in head
     assert "</script>" in head
     assert head.count("<script>") == 1
 
 
 def test_fonts_and_icons_have_their_licenses() -> None:
-    assert "SIL Open Font License" in (assets.STATIC / "fonts" / "LICENSE").read_text()
+    assert "SIL Open Font License" in (assets.STATIC / "font.LICENSE").read_text()
     assert "ISC License" in (assets.STATIC / "icons.LICENSE").read_text()

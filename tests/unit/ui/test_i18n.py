@@ -25,8 +25,9 @@ PACKAGE = Path(i18n.__file__).parent
 PYTHON = sorted(PACKAGE.rglob("*.py"))
 NODE = [path for package in (ariacluster, ariacluster_node) for path in Path(package.__path__[0]).rglob("*.py")]
 """Modules that make messages for users."""
-TEMPLATES = sorted(PACKAGE.glob("static/js/**/*.vue"))
-SCRIPTS = sorted([*PACKAGE.glob("static/js/**/*.js"), *TEMPLATES, *PACKAGE.glob("static/html/*.html")])
+SOURCES = Path(__file__).parents[3] / "ui" / "frontend" / "src"
+TEMPLATES = sorted(SOURCES.rglob("*.vue"))
+SCRIPTS = sorted([*SOURCES.rglob("*.js"), *TEMPLATES, *PACKAGE.glob("static/html/*.html")])
 ENGLISH = TEXTS["en"]
 ERRORS = {"NotReached"} | {name for name, cls in vars(errors).items() if isinstance(cls, type)}
 ERRORS_WITH_CODES = (ERRORS | {"Refusal", "LineError", "_invalid"}) - {"StartFailed", "ConfigError", "FatalError"}
@@ -171,7 +172,7 @@ def test_every_kind_of_event_has_a_text() -> None:
 
 def test_every_setting_has_a_label_and_a_place_in_the_form() -> None:
     assert {f"set.{name}" for name in SETTINGS} <= ENGLISH.keys()
-    assert SETTINGS.keys() <= set(re.findall(r"\w+", (PACKAGE / "static/js/settings/form.js").read_text()))
+    assert SETTINGS.keys() <= set(re.findall(r"\w+", (SOURCES / "settings/SettingsForm.vue").read_text()))
 
 
 class VisibleText(HTMLParser):
@@ -191,7 +192,7 @@ class VisibleText(HTMLParser):
 
 @pytest.mark.parametrize("template", TEMPLATES, ids=lambda path: path.name)
 def test_no_text_is_hard_coded_in_a_component(template: Path) -> None:
-    assert VisibleText(template.read_text()).found - NOT_TRANSLATED - EXAMPLES == set()
+    assert VisibleText(template.read_text().partition("</script>")[2]).found - NOT_TRANSLATED - EXAMPLES == set()
 
 
 def is_internal(node: ast.AST) -> bool:
@@ -221,9 +222,7 @@ def test_no_text_is_hard_coded_in_a_module(path: Path) -> None:
     found = sentences(path)
     allowed = {"Aria Cluster", "ariacluster ui", "remove downloads", "stop watching", "unknown language\n"}
     markup = {text for text in found if "<" in text or "(() =>" in text or "window." in text}
-    start_errors = {text for text in found if "NiceGUI" in text or "pip install" in text}
-    statements = {text for text in found if text.startswith(("import ", "@import ", "const "))}
-    assert found - allowed - markup - statements - start_errors == set()
+    assert found - allowed - markup == set()
 
 
 class TestMessages:

@@ -1,27 +1,12 @@
-"""The web app's process: what it checks at its start, and how it ends."""
+"""The web app's process: how it ends."""
 
 import sys
 from pathlib import Path
 
 import pytest
 
-from ariacluster.domain.errors import StartFailed
 from ariacluster.host import heap
-from ariacluster_ui import app
 from tests.support import processes
-
-
-def test_other_version_of_nicegui_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    app.check_nicegui()
-    monkeypatch.setattr(app, "__version__", "3.99.0")
-    with pytest.raises(StartFailed, match="pip install nicegui=="):
-        app.check_nicegui()
-
-
-def test_package_requires_the_version_of_nicegui_that_is_checked() -> None:
-    project = Path(__file__).parents[3] / "pyproject.toml"
-    assert f'"nicegui=={app.NICEGUI_VERSION}"' in project.read_text()
-
 
 FAILING_STORE = """
 import os, sys

@@ -51,7 +51,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 async def add_preview(layout: Layout, prefix: str) -> None:
     """Put the first rows into the HTML of `/downloads`. On a slow connection, that arrives many seconds before the scripts.
 
-    `prefix` is the result of `assets.path_prefix`. `static/js/task_list/table.js` removes these rows when it has the real ones.
+    `prefix` is the result of `assets.path_prefix`. `TaskList.vue` removes these rows when it has the real ones.
     """
     request = layout.client.request
     if request.url.path == "/downloads":

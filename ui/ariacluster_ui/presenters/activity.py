@@ -90,7 +90,7 @@ REMOVAL_EVENTS = ("task_removed", "node_left")
 
 
 def outcome_rows(entries: Iterable[HistoryEntry]) -> list[dict[str, Any]]:
-    """Return the rows of all entries but those about scheduling. `static/js/activity/outcomes.js` merges their repeats."""
+    """Return the rows of all entries but those about scheduling. `activity/outcomes.js` merges their repeats."""
     return [event_row(entry) for entry in entries if entry.kind not in SCHEDULING]
 
 

@@ -18,7 +18,7 @@ SYNC_INTERVALS = {HOUR: "hour", DAY: "day", 7 * DAY: "week"}
 
 
 class Choice(NamedTuple):
-    """One row with a checkbox in the preview of a folder (`controls/file_picker.js`).
+    """One row with a checkbox in the preview of a folder (`FileChoice.vue`).
 
     A row is either one file, or all those files of a directory that the preview of a large folder doesn't list by name.
     """
@@ -196,7 +196,7 @@ def replace_action(group: TaskResource, changes: Changes) -> str:
 
 
 def change_rows(changes: Changes) -> list[dict[str, Any]]:
-    """Return how a group differs from its source, as one row per kind of change, for `controls/group_changes.js`."""
+    """Return how a group differs from its source, as one row per kind of change, for `GroupChanges.vue`."""
     named = {"absent": changes.absent, "new": changes.new, "retried": changes.retried, "changed": changes.changed}
     is_model = changes.newer_commit or changes.superseded_folder
     named["superseded" if is_model else "gone"] = changes.gone
@@ -238,7 +238,7 @@ def path_in_group(group: TaskResource, file: TaskFileResource) -> str:
 
 
 def group_file_row(group: TaskResource, file: TaskFileResource) -> dict[str, Any]:
-    """Return one file of a group as a row for `task_page/group_files.js`."""
+    """Return one file of a group as a row for `GroupFiles.vue`."""
     return {
         "number": file.index,
         "path": path_in_group(group, file),

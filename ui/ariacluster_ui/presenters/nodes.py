@@ -14,7 +14,7 @@ from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_ui.presenters.tasks import list_row, short_row
 
 COLORS = 8
-"""The number of different node colors in `static/css/themes.css`."""
+"""The number of different node colors in `css/themes.css`."""
 
 DISK_FULL = 0.93
 """The bar of a disk is red if at least this share of it is used."""

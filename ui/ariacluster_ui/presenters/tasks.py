@@ -209,7 +209,7 @@ def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
     """Return a row for each copy of the task's files, followed by one for each transfer to a node.
 
     Some of the keys are these:
-        state: A key of `COPY_STATES` in `static/js/files/copies.js`.
+        state: A key of `COPY_STATES` in `files/copies.js`.
         intact: Whether the node can send the files while it is online.
         percent: The progress, only while the files are copied or verified.
     """
@@ -348,7 +348,7 @@ def node_of_view(query: Mapping[str, Any]) -> str:
 
 
 def skipped_rows(skipped: SkippedResource) -> list[dict[str, Any]]:
-    """Return the entries that a folder's listing has skipped, with their reasons, as rows for `controls/group_changes.js`.
+    """Return the entries that a folder's listing has skipped, with their reasons, as rows for `GroupChanges.vue`.
 
     One row has those that keep the group from being completed, and another has the rest.
     """

@@ -1,8 +1,0 @@
-<template>
-  <p>
-    <template v-for="(part, i) in parts">
-      <b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b>
-      <template v-else>{{ part }}</template>
-    </template>{{ ' ' }}<span v-if="line.times > 1" class="ac-tag">{{ t('activity.times', { n: line.times }) }}</span>
-  </p>
-</template>

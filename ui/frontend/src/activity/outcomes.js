@@ -1,0 +1,59 @@
+// Shorten the history to one line for each outcome. Repeated entries become one line with a count, and the earlier
+// steps of a download, such as "added" or "retried", are hidden once it has a result.
+import { nodeName } from "@/index.js";
+
+const ATTEMPTS = new Set(["task_attempt_failed", "task_error"]);
+const RESULTS = new Set(["task_completed", "task_failed", "task_canceled"]);
+const STEPS = new Set(["task_submitted", "task_retried", ...ATTEMPTS]);
+const TAKEOVERS = new Set(["task_continued", "task_restarted"]);
+const MAX_TAKEOVER_LINES = 2; // More takeovers of one kind and node share a line.
+const FAILOVER_S = 60; // Takeovers within this time belong to one failover.
+
+// Return a key that is equal for the entries that share a line. The failed attempts of a download share one even if
+// they ran on different nodes, or failed with different errors.
+const identityOf = (row) =>
+  JSON.stringify(ATTEMPTS.has(row.kind) ? [row.kind, row.to] : [row.kind, row.to, row.text, row.client]);
+
+// Replace the many takeovers of one failover with a row that counts them. The rows come with the newest first.
+function foldTakeovers(rows) {
+  const groups = [];
+  const open = new Map(); // the latest group of takeovers, by kind and node
+  for (const row of rows) {
+    const key = `${row.kind} ${row.node}`;
+    const group = open.get(key);
+    if (group && group[0].at - row.at < FAILOVER_S) {
+      group.push(row);
+    } else {
+      groups.push([row]);
+      if (TAKEOVERS.has(row.kind)) open.set(key, groups.at(-1));
+    }
+  }
+  const folded = groups.flatMap((group) => {
+    if (group.length <= MAX_TAKEOVER_LINES) return group;
+    const n = group.reduce((sum, row) => sum + row.count, 0);
+    const name = nodeName(group[0].node);
+    const text = `event.${group[0].kind} ${JSON.stringify({ n, node: name })}`;
+    return { ...group[0], text, name, task: null, to: "/downloads" };
+  });
+  return folded.sort((a, b) => b.seq - a.seq);
+}
+
+// Merge history rows, the newest first, into lines. Each line is the newest of its rows, and `times` is their number.
+export function foldEvents(rows) {
+  const lines = new Map(); // by the result of `identityOf`
+  const latest = new Map(); // the newest line with a result or a failed attempt, by task id
+  for (const row of foldTakeovers(rows)) {
+    const identity = identityOf(row);
+    const later = latest.get(row.task);
+    if (lines.has(identity)) {
+      lines.get(identity).times += 1;
+    } else if (later && STEPS.has(row.kind)) {
+      later.client ||= row.client;
+    } else {
+      const line = { ...row, times: 1 };
+      lines.set(identity, line);
+      if (row.task && !later && (RESULTS.has(row.kind) || ATTEMPTS.has(row.kind))) latest.set(row.task, line);
+    }
+  }
+  return [...lines.values()];
+}

@@ -1,0 +1,24 @@
+// The components that Python can place: one for each subclass of `VueComponent`.
+export { default as AppFrame } from "@/layout/AppFrame.vue";
+export { default as PageHeader } from "@/layout/PageHeader.vue";
+export { default as EmptyState } from "@/controls/EmptyState.vue";
+export { default as FirstSteps } from "@/dashboard/FirstSteps.vue";
+export { default as Newcomers } from "@/dashboard/Newcomers.vue";
+export { default as NeedsAttention } from "@/dashboard/NeedsAttention.vue";
+export { default as KeyFigures } from "@/dashboard/KeyFigures.vue";
+export { default as SpeedChart } from "@/dashboard/SpeedChart.vue";
+export { default as ClusterMap } from "@/map/ClusterMap.vue";
+export { default as FastestDownloads } from "@/dashboard/FastestDownloads.vue";
+export { default as Statistics } from "@/dashboard/Statistics.vue";
+export { default as LatestEvents } from "@/activity/LatestEvents.vue";
+export { default as NodeCards } from "@/nodes/NodeCards.vue";
+export { default as NodeHeader } from "@/nodes/NodeHeader.vue";
+export { default as NodeTasks } from "@/nodes/NodeTasks.vue";
+export { default as AddDownloads } from "@/add_dialog/AddDownloads.vue";
+export { default as TaskList } from "@/task_list/TaskList.vue";
+export { default as TaskDetail } from "@/task_page/TaskDetail.vue";
+export { default as Activity } from "@/activity/Activity.vue";
+export { default as ConnectProgram } from "@/settings/ConnectProgram.vue";
+export { default as AccessSettings } from "@/settings/AccessSettings.vue";
+export { default as SettingsForm } from "@/settings/SettingsForm.vue";
+export { default as Dialog } from "@/controls/Dialog.vue";
