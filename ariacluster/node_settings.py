@@ -10,10 +10,10 @@ import ipaddress
 import os
 import re
 import tomllib
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Mapping
 from itertools import pairwise
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
 import platformdirs
@@ -22,13 +22,16 @@ import tomlkit
 from ariacluster.domain.aria2_options import PROXY, is_proxy
 from ariacluster.domain.errors import ConfigError, InvalidInput
 from ariacluster.domain.member import DEFAULT_NODE_TIMEOUT_S, DEFAULT_SLOTS, is_name
-from ariacluster.domain.settings import MAX_FORGET_AFTER_S, MAX_SLOTS, MIN_FORGET_AFTER_S
+from ariacluster.domain.settings import MAX_FORGET_AFTER_S, MAX_SLOTS, MIN_FORGET_AFTER_S, SETTINGS
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.conversion import convert
 from ariacluster.protocol.host_check import parse_origin
 from ariacluster.protocol.lock import MIN_PASSWORD_CHARS, check_new_password
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_UI_PORT
+from ariacluster.protocol.text_values import read_tags
 from ariacluster.text_files import read_text
+from ariacluster.toml_errors import BACKSLASH_ADVICE, explain_syntax_error
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 """A TCP port in the settings, where 0 lets the node choose."""
@@ -37,16 +40,6 @@ ENVIRONMENT = "ARIACLUSTER_"
 """The prefix of the environment variables that hold settings."""
 
 NAME_ADVICE = "Use 1 to 63 letters, digits, dots, dashes or underscores, and no dash at the start."
-
-TYPE_NAMES = {
-    "int": "a whole number",
-    "float": "a number",
-    "str": "text",
-    "bool": "true or false",
-    "array": "a list",
-    "object": "a table",
-}
-"""Plain words for the type names in msgspec's error messages."""
 
 TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
 """The name of the environment variable that tells a node that it runs only for the length of one command."""
@@ -349,6 +342,11 @@ class _Mistake(NamedTuple):
 
 FIELDS = {field.name: field for field in msgspec.structs.fields(Settings)}
 
+_CHOICES = {"hf_cache": ("on", "off")} | {
+    name: get_args(hint) for name, hint in get_type_hints(Settings).items() if get_origin(hint) is Literal
+}
+"""The words from which a setting's value is chosen. Users may write them in any case."""
+
 
 def description(name: str) -> str:
     """Return the description of a setting, one sentence or two."""
@@ -403,6 +401,7 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ, 
     Raises a `ConfigError` that names the setting, where it was set, and what to do.
     """
     given = _read_environment(environment)
+    flags = normalize(flags)
     given |= {key: Given(value, COMMAND_LINE) for key, value in flags.items() if value not in (None, (), [], {})}
     if file := file or default_file(environment):
         given |= {key: Given(value, f"{SETTINGS_FILE} {file}") for key, value in read_file(file, given).items()}
@@ -596,11 +595,16 @@ def read_file(file: Path, overridden: Container[str] = ()) -> dict[str, Any]:
         values = tomllib.loads(read_text(file))
     except OSError as error:
         raise ConfigError(f"Can't read {source}: {error.strerror}.") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"{_capitalize(source)} is not valid TOML: {error}.") from None
-    values = {key: value for key, value in values.items() if key not in overridden}
-    for key in values:
+    except UnicodeDecodeError:
+        raise ConfigError(f"{_capitalize(source)} is not valid TOML. Save it as UTF-8.") from None
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"{_capitalize(source)} is not valid TOML in {explain_syntax_error(error)}") from None
+    values = normalize({key: value for key, value in values.items() if key not in overridden}, source)
+    for key, value in values.items():
         _check_name(key, source)
+        # "D:\temp\new" is valid TOML, but has a tab and a line break in place of its backslashes.
+        if key in (*PATHS, "hf_cache") and isinstance(value, str) and re.search(r"[\x00-\x1f]", value):
+            raise _invalid(key, source, BACKSLASH_ADVICE)
     _convert(values, source)
     return values
 
@@ -637,41 +641,44 @@ def _read_environment(environment: Mapping[str, str]) -> dict[str, Given]:
         key = name.lower()
         source = f"the environment variable {variable}"
         _check_name(key, source)
-        given[key] = Given(_parse_text(key, text, source), source)
-        _convert({key: given[key].value}, source)
+        values = normalize({key: _parse_text(key, text)}, source)
+        _convert(values, source)
+        given[key] = Given(values[key], source)
     return given
 
 
-def _parse_text(key: str, text: str, source: str) -> Any:
-    """Split lists (`A,B`) and tags (`KEY=VALUE,KEY=VALUE`). `_convert` parses numbers and booleans."""
-    items = [part.strip() for part in text.split(",") if part.strip()]
+def _parse_text(key: str, text: str) -> str | list[str]:
+    """Split a list at commas and white space. `normalize` parses tags, and `_convert` numbers and booleans."""
     if FIELDS[key].default_factory is list:
-        return items
-    if FIELDS[key].default_factory is dict:
-        return parse_tags(items, source)
-    return text
+        return text.replace(",", " ").split()
+    return text.strip() if key == "tags" else text
 
 
-def parse_tags(items: Iterable[str], source: str = COMMAND_LINE) -> dict[str, str]:
-    """Parse items of the form `KEY=VALUE`."""
-    tags = {}
-    for item in items:
-        key, separator, value = item.partition("=")
-        if not separator or not key:
-            raise _invalid("tags", source, f"{item!r} is not a tag. Write KEY=VALUE.")
-        tags[key] = value
-    return tags
+def normalize(values: Mapping[str, Any], source: str = COMMAND_LINE) -> dict[str, Any]:
+    """Return raw settings with their choices in lower case, and with tags that are text as a dict. Raises `ConfigError`."""
+    normalized = dict(values)
+    for key, value in values.items():
+        if isinstance(value, str) and value.lower() in _CHOICES.get(key, ()):
+            normalized[key] = value.lower()
+    tags = values.get("tags")
+    texts = [tags] if isinstance(tags, str) else tags
+    if isinstance(texts, list) and all(isinstance(text, str) for text in texts):
+        # An unset shell variable in `service install --tag "$TAG"` must not delete the saved tags.
+        if isinstance(tags, list) and not all(map(str.strip, texts)):
+            raise _invalid("tags", source, "A tag is empty. Write KEY=VALUE.")
+        try:
+            normalized["tags"] = read_tags(",".join(texts), "tags")
+        except InvalidInput as error:
+            raise _invalid("tags", source, error.detail) from None
+    return normalized
 
 
 def _convert(values: Mapping[str, Any], source: str) -> Settings:
-    """Build `Settings` from raw values. Raises `ConfigError` with `source` in its text if a value has the wrong type."""
+    """Build `Settings` from normalized values. Raises `ConfigError` with `source` in its text if a value is not allowed."""
     try:
-        return msgspec.convert(values, Settings, strict=False)
-    except msgspec.ValidationError as error:
-        reason, _, path = str(error).partition(" - at `$")
-        for type_name, words in TYPE_NAMES.items():
-            reason = reason.replace(f"`{type_name}`", words)
-        raise _invalid(path.strip("`").lstrip(".") or None, source, f"{reason}.") from None
+        return convert(values, Settings, strict=False)
+    except InvalidInput as error:
+        raise _invalid(error.field, source, error.detail) from None
 
 
 def _invalid(key: str | None, source: str, reason: str) -> ConfigError:
@@ -681,6 +688,13 @@ def _invalid(key: str | None, source: str, reason: str) -> ConfigError:
 def _check_name(key: str, source: str) -> None:
     if key in FIELDS:
         return
+    if (name := key.lower().replace("-", "_")) in SETTINGS.keys() - FIELDS.keys():
+        assignment = f"{name}.HOST=N" if SETTINGS[name].kind == "limits" else f"{name}=VALUE"
+        raise ConfigError(
+            f"{name} is a setting of the cluster, not of one node. Remove it from {source}, start the node, and run "
+            f"`ariacluster settings {assignment}`, or open Settings in the web app.",
+            field=key,
+        )
     similar = difflib.get_close_matches(key, FIELDS, n=1, cutoff=0.5)
     hint = f"Did you mean {similar[0]!r}?" if similar else f"Valid settings: {', '.join(FIELDS)}."
     raise ConfigError(f"Unknown setting {key!r} in {source}. {hint}", field=key)

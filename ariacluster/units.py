@@ -14,12 +14,13 @@ DURATION_UNITS = (("d", DAY), ("h", HOUR), ("min", MINUTE), ("s", 1))
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _SECONDS = {"s": 1, "m": MINUTE, "h": HOUR, "d": DAY}
 
+# A comma counts as a decimal mark only where it can't separate thousands: in `1,5`, but not in `1,000`.
 _SIZE = re.compile(
-    # A comma counts as a decimal mark only before one or two digits, because `1,000` may mean a thousand.
-    r"(\d{1,15}(?:\.\d{1,9}|,\d{1,2})?)\s*([kmgtp]?)(i?)b?(?:/s)?",
+    r"(0,\d{3}|\d{1,15}(?:\.\d{1,9}|,\d{1,2})?)\s*([kmgtp]?)(i?)(bits?(?:/s)?|bps|b?(?:/s)?)",
     re.IGNORECASE | re.ASCII,
 )
-_DURATION_PART = re.compile(r"(\d{1,9}(?:\.\d{1,3})?)(seconds?|minutes?|hours?|days?|min|[smhd])", re.ASCII)
+_DURATION_NUMBER = r"\d{1,9}(?:\.\d{1,3}|,\d{1,2})?"
+_DURATION_PART = re.compile(rf"({_DURATION_NUMBER})(seconds?|minutes?|hours?|days?|min|[smhd])", re.ASCII)
 
 
 def format_size(count: float) -> str:
@@ -115,26 +116,42 @@ def exact_duration(seconds: float) -> str:
 
 
 def parse_size(text: str) -> int | None:
-    """Return the bytes of `5M`, `2 GB`, `500 kB/s` or `1.5GiB`; None if the text is not a size."""
+    """Return the whole bytes of a text that `parse_amount` reads; None if it is not a size.
+
+    An amount that would round to 0, such as `0.1`, is none, because 0 often means unlimited.
+    """
+    amount = parse_amount(text)
+    if amount is None or (amount and not round(amount)):
+        return None
+    return round(amount)
+
+
+def parse_amount(text: str) -> float | None:
+    """Return the bytes of `5M`, `2 GB`, `500 kB/s`, `1.5GiB` or `10 Mbit/s`, unrounded; None if the text is not a size.
+
+    `bit` and `bps` mean bits. A single `b` means bytes in either case, because people type `mb` for megabytes.
+    """
     found = _SIZE.fullmatch(text.strip())
     if found is None:
         return None
-    number, prefix, binary_mark = found.groups()
+    number, prefix, binary_mark, unit = found.groups()
     if binary_mark and not prefix:  # `5iB` is not a size.
         return None
     factor: float = (1024 if binary_mark else 1000) ** _POWERS[prefix.lower()]
-    return round(float(number.replace(",", ".")) * factor)
+    # `MBps`, in exactly this spelling, is the usual abbreviation for megabytes per second.
+    is_bits = unit.lower().startswith(("bit", "bps")) and unit != "Bps"
+    return _to_float(number) * factor / (8 if is_bits else 1)
 
 
 def parse_duration(text: str) -> float | None:
     """Return the seconds of `90`, `90 s`, `10 min`, `1h 30m` or `7 days`; None if the text is not a duration."""
     joined = re.sub(r"\s+", "", text.lower())
-    if re.fullmatch(r"\d{1,9}(?:\.\d{1,3})?", joined, re.ASCII):
-        return float(joined)
+    if re.fullmatch(_DURATION_NUMBER, joined, re.ASCII):
+        return _to_float(joined)
     parts = _DURATION_PART.findall(joined)
     if not parts or "".join(number + unit for number, unit in parts) != joined:
         return None
-    return float(sum(float(number) * _SECONDS[unit[0]] for number, unit in parts))
+    return float(sum(_to_float(number) * _SECONDS[unit[0]] for number, unit in parts))
 
 
 def parse_time(text: str, now: datetime) -> datetime | None:
@@ -153,6 +170,10 @@ def parse_time(text: str, now: datetime) -> datetime | None:
         return datetime.fromisoformat(text).astimezone(UTC)
     except ValueError, OverflowError, OSError:  # Windows knows no local time before 1970.
         return None
+
+
+def _to_float(number: str) -> float:
+    return float(number.replace(",", "."))
 
 
 def _scale(count: float) -> tuple[float, str]:

@@ -82,8 +82,7 @@ def with_node_options[F: Callable[..., Any]](*, shown: Collection[str] = node_se
 
 def given_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Return the settings that the command line has set."""
-    given = {name: value for name, value in options.items() if value is not None}
-    return given | {"tags": node_settings.parse_tags(given["tags"])} if "tags" in given else given
+    return node_settings.normalize({name: value for name, value in options.items() if value is not None})
 
 
 def as_arguments(options: dict[str, Any]) -> list[str]:

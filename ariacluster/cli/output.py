@@ -176,6 +176,8 @@ class Output:
             self.say(TOKEN_ADVICE)
         if error.code == "not_enough_space":
             self.say("To add them anyway, use --force.")
+        if cause_of(error.message) is Cause.NODE_ONLINE:
+            self.say("To remove it anyway, use --force.")
         self.err.flush()
 
     def _write(self, stream: TextIO, encoded: str) -> None:

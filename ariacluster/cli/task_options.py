@@ -3,7 +3,7 @@
 import math
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from typing import Annotated, Any
 
@@ -13,10 +13,12 @@ from ariacluster import units
 from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.typer_setup import FILTER_SECTION
 from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import ATTENTION, UNFINISHED_STATES, TaskState
 from ariacluster.domain.task_spec import PRIORITIES, Copies
 from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
+from ariacluster.protocol.text_values import read_tags, split_tags
 
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
@@ -190,7 +192,7 @@ def filter_of(state: list[str] | None, node: str | None, tag: list[str] | None, 
 
     A blank value is an error, because an unset shell variable must not select all tasks.
     """
-    tags = [part for value in tag or [] for part in value.split(",")]
+    tags = [part for value in tag or [] for part in split_tags(value)]
     given = [("--node", node), ("--search", search), *(("--tag", tag) for tag in tags)]
     for option, value in given:
         if value is not None and not value.strip():
@@ -223,6 +225,32 @@ def parse_pairs(pairs: Iterable[str] | None, hint: str) -> dict[str, str]:
 def parse_changed_pairs(pairs: Iterable[str], hint: str) -> dict[str, str | None]:
     """Parse `KEY=VALUE` pairs for a patch. `KEY=` becomes None, which removes the key."""
     return {key: value or None for key, value in parse_pairs(pairs, hint).items()}
+
+
+def read_option[T](read: Callable[[str, str], T], text: str, hint: str) -> T:
+    """Return the value of the option `hint`, read by a function of `text_values`. A mistake is a usage error."""
+    try:
+        return read(text, hint)
+    except InvalidInput as error:
+        raise typer.BadParameter(error.detail, param_hint=hint) from None
+
+
+def parse_tags(texts: Iterable[str] | None, hint: str) -> dict[str, str]:
+    """Parse the values of the option `hint`, each with one or more tags.
+
+    A blank value is an error, because an unset shell variable must not let a download run on any node.
+    """
+    tags: dict[str, str] = {}
+    for text in texts or ():
+        if not (found := read_option(read_tags, text, hint)):
+            raise typer.BadParameter("It is empty. Write KEY=VALUE, or leave the option out.", param_hint=hint)
+        tags |= found
+    return tags
+
+
+def parse_changed_tags(texts: Iterable[str], hint: str) -> dict[str, str | None]:
+    """Parse tags for a patch. `KEY=` becomes None, which removes the tag."""
+    return {key: value or None for key, value in parse_tags(texts, hint).items()}
 
 
 def parse_copies(text: str | None) -> Copies | None:

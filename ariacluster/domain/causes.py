@@ -148,6 +148,12 @@ class Cause(Enum):
     """A request has no valid token."""
     NOT_PERMITTED = auto()
     """A request needs an admin or the node's owner."""
+    NODE_ONLINE = auto()
+    """A node is removed only by force, because it is online."""
+    ALREADY_ADDED = auto()
+    """A download is added only by force, because another one has the same file."""
+    MAYBE_OUTDATED = auto()
+    """A request has asked for fresh data, which the node can't promise."""
     LOCK_UNCONFIRMED = auto()
     """A change of the lock is saved, but not all nodes have confirmed it."""
 
@@ -267,6 +273,9 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.WRONG_SECRET: ("join.wrong_secret",),
     Cause.TOKEN_NEEDED: ("auth.token_needed",),
     Cause.NOT_PERMITTED: ("auth.admin_needed", "auth.read_only", "auth.owner_needed"),
+    Cause.NODE_ONLINE: ("node_error.online",),
+    Cause.ALREADY_ADDED: ("refused.duplicate_force",),
+    Cause.MAYBE_OUTDATED: ("cluster.outdated",),
     Cause.LOCK_UNCONFIRMED: ("auth.unconfirmed", "auth.unconfirmed_no_path"),
     Cause.NO_NODE_MAY_LIST: ("listing.no_tagged_node", "listing.pinned_node_away"),
     Cause.NOTIFICATION_UNCONFIRMED: ("notify.unconfirmed",),

@@ -25,6 +25,9 @@ MAX_FORGET_AFTER_S = 3_660 * DAY_S
 
 MAX_SLOTS = 1_000
 
+DEFAULT_UPLINK = "default"
+"""The name of the internet connection of all nodes that have no tag `uplink`."""
+
 
 # These four limits keep the settings within one log entry.
 MAX_ORIGINS = 64

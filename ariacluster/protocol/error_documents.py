@@ -2,6 +2,7 @@
 
 import msgspec
 
+from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, by_code
 from ariacluster.messages import Values, message_or_text, split
 
@@ -9,6 +10,13 @@ CONTENT_TYPE = "application/problem+json"
 
 MAX_DETAIL_CHARS = 4_000
 """The longest text in a problem document. An error may quote the request, which can have megabytes."""
+
+API_ADVICE: dict[Cause | None, str] = {
+    Cause.NODE_ONLINE: " To remove it anyway, set force=true.",
+    Cause.ALREADY_ADDED: " Set `force` to add it anyway.",
+    Cause.MAYBE_OUTDATED: " Ask without fresh=true to get it anyway.",
+}
+"""The end of `detail` by cause. It names a parameter of the API, so the message that the web app shows lacks it."""
 
 
 class Problem(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -34,10 +42,13 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 def problem_of(error: AriaClusterError) -> Problem:
     """Return the problem document that describes an error, with its texts cut to `MAX_DETAIL_CHARS`."""
     code, values = split(error.message if len(error.message) <= MAX_DETAIL_CHARS else "")
+    advice = API_ADVICE.get(cause_of(error.message), "")
+    # An error that has come from another node has the advice already.
+    detail = error.detail.removesuffix(advice) + advice
     return Problem(
         title=error.title,
         status=error.status,
-        detail=error.detail[:MAX_DETAIL_CHARS],
+        detail=detail[:MAX_DETAIL_CHARS],
         code=error.code,
         field=error.field and error.field[:MAX_DETAIL_CHARS],
         task=error.task,

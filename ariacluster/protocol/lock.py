@@ -25,9 +25,11 @@ Address = Annotated[str, msgspec.Meta(max_length=64)]
 
 
 def check_new_password(password: str) -> None:
-    """Raise `InvalidInput` if the password is too short or too long, or can't be entered in a login form."""
+    """Raise `InvalidInput` if the password is blank, too short or too long, or can't be entered in a login form."""
     if not (MIN_PASSWORD_CHARS <= len(password) <= MAX_PASSWORD_CHARS and password.isprintable()):
         raise InvalidInput("auth.invalid_password", least=MIN_PASSWORD_CHARS, most=MAX_PASSWORD_CHARS, field="password")
+    if password.isspace():
+        raise InvalidInput("auth.blank_password", field="password")
 
 
 class LoginRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

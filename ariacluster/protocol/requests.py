@@ -16,8 +16,11 @@ MIN_SHARE_LIFETIME_S, DEFAULT_SHARE_LIFETIME_S, MAX_SHARE_LIFETIME_S = 60, DAY_S
 Moment = Annotated[datetime, msgspec.Meta(tz=True)]
 """A time in RFC 3339 with an offset. Without the offset, it would depend on the node's time zone."""
 
-Limit = Annotated[int, msgspec.Meta(ge=0, le=2**50)]
-"""A size in bytes or a speed in bytes per second, within the range that requests may use."""
+Size = Annotated[int, msgspec.Meta(ge=0, le=2**50, extra={"unit": "size"})]
+"""A size in bytes, within the range that requests may use."""
+
+Speed = Annotated[int, msgspec.Meta(ge=0, le=2**50, extra={"unit": "speed"})]
+"""A speed in bytes per second, within the range that requests may use."""
 
 
 class TaskCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -123,7 +126,7 @@ class TaskFilter(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The exact name."""
     file_type: str = ""
     """Selects the completed downloads whose largest file has this type."""
-    min_size: Limit = 0
+    min_size: Size = 0
     """Selects the completed downloads with at least this many bytes."""
     stored_on: str = ""
     """Selects the completed downloads whose files this node has."""
@@ -157,9 +160,9 @@ class ShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     file: Annotated[int, msgspec.Meta(ge=0, le=10_000_000)] = 0
     """The number of the file, counted from 1; 0 for all files as one archive."""
-    expires_in: Annotated[int, msgspec.Meta(ge=MIN_SHARE_LIFETIME_S, le=MAX_SHARE_LIFETIME_S)] = (
-        DEFAULT_SHARE_LIFETIME_S
-    )
+    expires_in: Annotated[
+        int, msgspec.Meta(ge=MIN_SHARE_LIFETIME_S, le=MAX_SHARE_LIFETIME_S, extra={"unit": "duration"})
+    ] = DEFAULT_SHARE_LIFETIME_S
     """The seconds for which the link works."""
 
 
@@ -230,7 +233,7 @@ class TransferRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 class DrainRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The body of `POST /nodes/{id}/drain`."""
 
-    finish_within: Annotated[float, msgspec.Meta(ge=0, le=30 * DAY_S)] = 0
+    finish_within: Annotated[float, msgspec.Meta(ge=0, le=30 * DAY_S, extra={"unit": "duration"})] = 0
     """The seconds that running downloads get to finish before they move to other nodes."""
 
 
@@ -239,9 +242,9 @@ class NodePatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
     slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_SLOTS)] | msgspec.UnsetType | None = msgspec.UNSET
     """The number of parallel downloads; null to use the node's own configuration."""
-    download_limit: Limit | msgspec.UnsetType = msgspec.UNSET
+    download_limit: Speed | msgspec.UnsetType = msgspec.UNSET
     """The node's download speed limit in bytes per second; 0 for none."""
-    upload_limit: Limit | msgspec.UnsetType = msgspec.UNSET
+    upload_limit: Speed | msgspec.UnsetType = msgspec.UNSET
     """The node's upload speed limit in bytes per second; 0 for none."""
     tags: dict[str, str | None] | msgspec.UnsetType | None = msgspec.UNSET
     """The tags to add or change; a tag with the value null is removed. These changes win over the node's own settings.
@@ -264,7 +267,7 @@ def _patch_type(setting: Setting) -> Any:
         return str | msgspec.UnsetType | None
     if setting.kind == "switch":
         return bool | msgspec.UnsetType | None
-    limits = msgspec.Meta(ge=setting.least, le=setting.most)
+    limits = msgspec.Meta(ge=setting.least, le=setting.most, extra={"unit": setting.kind})
     if setting.kind == "limits":
         return dict[str, Annotated[int, limits] | None] | msgspec.UnsetType
     number: Any = float if setting.kind == "duration" else int

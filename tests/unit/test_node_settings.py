@@ -232,6 +232,46 @@ def test_unknown_variable_lists_all_settings() -> None:
     assert all(name in error.detail for name in node_settings.FIELDS)
 
 
+def test_choices_may_have_any_case(tmp_path: Path) -> None:
+    file = write_config(tmp_path, 'machine = "SERVER"\nhf_cache = "Off"\nname = "Server"')
+    settings = node_settings.load({"log_format": "JSON"}, {"ARIACLUSTER_LOG_LEVEL": "Debug"}, file)
+    assert (settings.machine, settings.hf_cache, settings.name) == ("server", "off", "Server")
+    assert (settings.log_format, settings.log_level) == ("json", "debug")
+
+
+def test_tags_are_read_alike_from_every_source(tmp_path: Path) -> None:
+    text, tags = "vpn=yes gpu=yes", {"vpn": "yes", "gpu": "yes"}
+    assert node_settings.load({"tags": [text]}, {}).tags == tags
+    assert node_settings.load({}, {"ARIACLUSTER_TAGS": text}).tags == tags
+    assert node_settings.load({}, {}, write_config(tmp_path, f'tags = "{text}"')).tags == tags
+    assert load_error({"tags": [""]}, {}).field == "tags"
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ('machine = "phone"', "Must be one of auto, desktop, laptop, server."),
+        ("slots = 0", "Must be a whole number from 1 to 1,000."),
+        ("tags = {gpu = true}", "Each value must be a text."),
+        ('speed_limit = "5M"', "speed_limit is a setting of the cluster"),
+        ('speed-limit = "5M"', "`ariacluster settings speed_limit=VALUE`"),
+        (r'dir = "D:\Users\ann"', "line 2: Between double quotes, a backslash"),
+        (r'dir = "D:\Downloads"', "line 2: Between double quotes, a backslash"),
+        (r'dir = "D:\"', "line 2: Between double quotes, a backslash"),
+        (r'dir = "D:\temp\new"', "Put a Windows path in single quotes"),
+        ("name = nas", "line 2: The value must be"),
+        ("name = 5 nas", "line 2: The value must be"),
+        ('name = "nas', "line 2: A text has no closing quote"),
+        ("name = 'nas\nslots = 1", "line 2: A text has no closing quote"),
+        ("slots = 1\nslots = 2", "line 3: This setting is set twice."),
+        ('join = ["a"', "line 2: A list or table lacks"),
+        ("slots: 1", "line 2: Write one setting per line"),
+    ],
+)
+def test_mistake_in_the_file_is_explained(tmp_path: Path, text: str, words: str) -> None:
+    assert words in load_error({}, {}, write_config(tmp_path, f"# Mine\n{text}\n")).detail
+
+
 def test_unreadable_config_file_is_named(tmp_path: Path) -> None:
     missing = tmp_path / "none.toml"
     assert str(missing) in load_error({}, {}, missing).detail

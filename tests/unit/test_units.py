@@ -101,6 +101,16 @@ def test_format_age_is_relative_to_now(seconds: int, shown: str) -> None:
         ("1,5 GB", 1_500_000_000),
         ("2MiB", 2 * 1024**2),
         ("7B", 7),
+        ("10 Mbit/s", 1_250_000),
+        ("10 MBit", 1_250_000),
+        ("10 Mbps", 1_250_000),
+        ("10 MBps", 10_000_000),
+        ("10 Mb/s", 10_000_000),
+        ("10mb", 10_000_000),
+        ("1 Mibit", 131_072),
+        ("0,125 kB", 125),
+        ("0.0", 0),
+        ("0.1", None),
         ("", None),
         ("-1", None),
         ("M", None),
@@ -132,10 +142,11 @@ def test_parse_size_reads_formatted_size(number: int, unit: str) -> None:
         ("10min", 600),
         ("1h30m", 5400),
         ("1.5h", 5400),
+        ("1,5 h", 5400),
         ("2d", 172_800),
         ("7 days", 604_800),
     ]
-    + [(wrong, None) for wrong in ("", "h", "10x", "m10", "10m5", "-5")],
+    + [(wrong, None) for wrong in ("", "h", "10x", "m10", "10m5", "-5", "1,000 s")],
 )
 def test_parse_duration(text: str, seconds: float | None) -> None:
     assert units.parse_duration(text) == seconds

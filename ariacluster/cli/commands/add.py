@@ -40,6 +40,7 @@ from ariacluster.cli.task_options import (
     parse_interval,
     parse_pairs,
     parse_start_time,
+    parse_tags,
     priority_option,
     tag_option,
 )
@@ -282,8 +283,8 @@ async def add(
         headers=header or [],
         checksum=checksum,
         priority=priority.lower(),
-        tags=parse_pairs(tag, "--tag"),
-        prefer_tags=parse_pairs(prefer_tag, "--prefer-tag"),
+        tags=parse_tags(tag, "--tag"),
+        prefer_tags=parse_tags(prefer_tag, "--prefer-tag"),
         node=node,
         deliver_to=deliver_to,
         copies=parse_copies(copies),

@@ -8,14 +8,13 @@ import msgspec
 import typer
 from rich.text import Text
 
-from ariacluster import units
 from ariacluster.cli.commands import node_removal
 from ariacluster.cli.commands.status import waiting_if_allowed
 from ariacluster.cli.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import node_state
-from ariacluster.cli.task_options import NodeArgument, parse_changed_pairs
+from ariacluster.cli.task_options import NodeArgument, parse_changed_tags, read_option
 from ariacluster.cli.typer_setup import Invocation, command, group
 from ariacluster.cli.views.cluster_view import (
     drain_sentence,
@@ -27,6 +26,7 @@ from ariacluster.cli.views.cluster_view import (
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import NodePatch
+from ariacluster.protocol.text_values import read_duration, read_speed
 
 POLL_INTERVAL_S = 1.0
 """Seconds between two requests while waiting for a node to drain: nodes report once a second."""
@@ -100,12 +100,10 @@ async def drain(
     It gets no new downloads, and its own continue on other nodes. Finished files stay on it.
     You are warned if the cluster can't work without it, or if it has the only copy of a file.
     """
-    if (seconds := units.parse_duration(finish_within)) is None:
-        raise typer.BadParameter(
-            f"{finish_within!r} is not a duration. Examples: 90s, 10m, 1h30m.", param_hint="--finish-within"
-        )
+    seconds = read_option(read_duration, finish_within, "--finish-within")
     if undo and (wait or seconds):
         raise typer.BadParameter("It takes neither `--wait` nor `--finish-within`.", param_hint="--undo")
+    invocation.output.arguments = {"finish_within": "--finish-within"}
     async with invocation.client() as client:
         drained = await (client.undrain(node) if undo else client.drain(node, finish_within=seconds))
         if wait:
@@ -147,13 +145,20 @@ async def set_(
     """
     patch = NodePatch(
         slots=msgspec.UNSET if slots is None else _parse_slots(slots),
-        download_limit=msgspec.UNSET if download_limit is None else _parse_speed(download_limit, "--download-limit"),
-        upload_limit=msgspec.UNSET if upload_limit is None else _parse_speed(upload_limit, "--upload-limit"),
+        download_limit=msgspec.UNSET
+        if download_limit is None
+        else read_option(read_speed, download_limit, "--download-limit"),
+        upload_limit=msgspec.UNSET if upload_limit is None else read_option(read_speed, upload_limit, "--upload-limit"),
         tags=_parse_tags(tags) if tags else msgspec.UNSET,
     )
     if patch == NodePatch():
         raise typer.BadParameter("Nothing to set.", param_hint="--slots, --download-limit, --upload-limit or --tag")
-    invocation.output.arguments = {"tags": "--tag"}
+    invocation.output.arguments = {
+        "tags": "--tag",
+        "slots": "--slots",
+        "download_limit": "--download-limit",
+        "upload_limit": "--upload-limit",
+    }
     async with invocation.client() as client:
         _show(invocation, await client.set_limits(node, patch))
 
@@ -223,10 +228,4 @@ def _parse_tags(pairs: list[str]) -> dict[str, str | None] | None:
         return None
     if "own" in pairs:
         raise typer.BadParameter("Give 'own' alone, and set other tags with a second command.", param_hint="--tag")
-    return parse_changed_pairs(pairs, "--tag")
-
-
-def _parse_speed(text: str, hint: str) -> int:
-    if (speed := units.parse_size(text)) is None:
-        raise typer.BadParameter(f"{text!r} is not a speed. Examples: 5M, 500k; 0: unlimited.", param_hint=hint)
-    return speed
+    return parse_changed_tags(pairs, "--tag")

@@ -1,21 +1,23 @@
 """`settings`: show and change the settings of the cluster."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
 import typer
 from rich.text import Text
 
-from ariacluster import node_settings, units
+from ariacluster import node_settings
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, table
-from ariacluster.cli.task_options import node_on_this_machine
+from ariacluster.cli.task_options import node_on_this_machine, read_option
 from ariacluster.cli.typer_setup import Invocation, command
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy, setting_text
 from ariacluster.domain.task_spec import HERE
 from ariacluster.protocol.cluster_resources import NodeResource
 from ariacluster.protocol.requests import SettingsPatch
+from ariacluster.protocol.text_values import read_duration, read_size, read_speed
 
 LIMITS = "origin_limits"
 """The one setting that has a value per server. Users write it as `origin_limits.HOST=N`."""
@@ -31,18 +33,6 @@ def _parse_number(text: str, key: str) -> int:
     return int(text)
 
 
-def _parse_size(text: str, key: str) -> int:
-    if (size := units.parse_size(text)) is None:
-        raise typer.BadParameter(f"{text!r} is not a size. Examples: 2GB, 500M.", param_hint=key)
-    return size
-
-
-def _parse_duration(text: str, key: str) -> float:
-    if (seconds := units.parse_duration(text)) is None:
-        raise typer.BadParameter(f"{text!r} is not a duration. Examples: 90s, 10m, 2d.", param_hint=key)
-    return seconds
-
-
 def _parse_switch(text: str, key: str) -> bool:
     if text.lower() not in ("on", "true", "off", "false"):
         raise typer.BadParameter(f"Unknown value {text!r}. Valid values: on, off.", param_hint=key)
@@ -53,9 +43,9 @@ PARSERS: dict[str, Callable[[str, str], Any]] = {
     "text": lambda text, _key: text,
     "number": _parse_number,
     "limits": _parse_number,
-    "size": _parse_size,
-    "speed": _parse_size,
-    "duration": _parse_duration,
+    "size": partial(read_option, read_size),
+    "speed": partial(read_option, read_speed),
+    "duration": partial(read_option, read_duration),
     "switch": _parse_switch,
 }
 """The function that parses a typed value, by the kind of setting. It gets the text, and the key for its error message."""

@@ -157,8 +157,8 @@ async def _receive(request: web.Request, socket: web.WebSocketResponse, subscrip
 def _parse_watch(text: str) -> Watch:
     try:
         watch = msgspec.json.decode(text, type=Watch)
-    except (msgspec.MsgspecError, UnicodeError) as error:
-        raise InvalidInput("request.watch", error=error) from None
+    except msgspec.MsgspecError, UnicodeError, RecursionError:
+        raise InvalidInput("request.watch") from None
     if not 0 <= watch.top <= MAX_TOP:
         raise InvalidInput("input.range", least=0, most=MAX_TOP, field="top")
     return watch

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
-import msgspec
 from aiohttp import web
 
 from ariacluster.domain.errors import (
@@ -16,6 +15,7 @@ from ariacluster.domain.errors import (
     UnsupportedMediaType,
 )
 from ariacluster.messages import message
+from ariacluster.protocol.conversion import decode_json
 from ariacluster_node.api.route_declarations import Parameter
 from ariacluster_node.api.server import client_limits
 
@@ -69,7 +69,7 @@ async def parse_body[T](request: web.Request, body_type: type[T], *, max_bytes: 
 
     Only `application/json` is accepted: browsers don't send that to another site without a CORS preflight request.
     """
-    return _decode(await _read_json(request, max_bytes), body_type)
+    return decode_json(await _read_json(request, max_bytes), body_type)
 
 
 @asynccontextmanager
@@ -88,9 +88,9 @@ async def parse_batch[T](
     async with request.app[client_limits.BATCHES].slot_for(request.remote):
         began = time.thread_time()
         try:
-            value = _decode(body, body_type)
+            value = decode_json(body, body_type)
             if check:
-                check(_decode(body, dict))
+                check(decode_json(body, dict))
         finally:
             # Decoding blocks the event loop. The pause leaves time for other work even if all slots are decoding.
             await asyncio.sleep(client_limits.MAX_CONCURRENT_BATCHES * (time.thread_time() - began))
@@ -104,17 +104,6 @@ async def _read_json(request: web.Request, max_bytes: int) -> bytes:
     if count_values(body) > MAX_VALUES:
         raise PayloadTooLarge("request.many_values", most=MAX_VALUES)
     return body
-
-
-def _decode[T](body: bytes, body_type: type[T]) -> T:
-    try:
-        return msgspec.json.decode(body, type=body_type)
-    except msgspec.ValidationError as error:
-        raise _validation_error(str(error)) from None
-    except RecursionError:
-        raise InvalidInput("request.nested") from None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise InvalidInput("request.invalid_json", error=error) from None
 
 
 def count_values(body: bytes) -> int:
@@ -141,14 +130,3 @@ async def read_body(request: web.Request, max_bytes: int) -> bytes:
     except TimeoutError:
         raise RequestTimeout("request.timeout", seconds=f"{BODY_TIMEOUT_S:.0f}") from None
     return bytes(body)
-
-
-def _validation_error(text: str) -> InvalidInput:
-    """Split msgspec's message, for example "Expected `int`, got `str` - at `$.priority`", into detail and field."""
-    detail, _, path = text.partition(" - at `$")
-    field = path.strip("`").lstrip(".") or None
-    prefix = "unknown field `"
-    if prefix in detail:
-        name = detail.split(prefix)[1].strip("`")
-        return InvalidInput("request.field", name=repr(name), field=".".join(filter(None, (field, name))))
-    return InvalidInput("request.value", error=detail, field=field)

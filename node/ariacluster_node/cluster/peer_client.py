@@ -608,7 +608,7 @@ class HttpPeerClient(PeerClient):
         try:
             return msgspec.msgpack.decode(reply.body, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise Unavailable("peer.incompatible", address=member.name, error=error) from None
+            raise Unavailable("peer.incompatible", address=member.name) from error
 
     async def check_copy(self, member: Member, task_id: str) -> None:
         path = routes.PEER_CHECK.format(id=task_id)
@@ -742,7 +742,7 @@ def _decode[T](body: bytes, type_: type[T], sender: str) -> T:
     try:
         return msgspec.json.decode(body, type=type_)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Unavailable("peer.incompatible", address=sender, error=error) from None
+        raise Unavailable("peer.incompatible", address=sender) from error
 
 
 async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:

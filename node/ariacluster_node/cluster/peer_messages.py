@@ -115,4 +115,4 @@ def _decode[Message: msgspec.Struct](decoder: msgspec.msgpack.Decoder[Message], 
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise InvalidInput("peer.not_decodable", error=error) from None
+        raise InvalidInput("peer.not_decodable") from error

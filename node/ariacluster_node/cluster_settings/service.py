@@ -27,6 +27,7 @@ from ariacluster.domain.settings import (
 from ariacluster.domain.speed_limit import minutes_to_next_change, parse_hours, settings_at
 from ariacluster.domain.task_spec import TaskSpec, spec_size
 from ariacluster.protocol.requests import ServerLogin, SettingsPatch
+from ariacluster.protocol.text_values import read_data_caps, split_addresses, with_decimal_points
 from ariacluster.time_zones import find_zone, minutes_later, week_minute
 from ariacluster_node.events.history_query import parse_kind
 from ariacluster_node.events.notifications import check_target, redact_target
@@ -36,7 +37,6 @@ from ariacluster_node.state import delivery_rules
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.traffic_usage import parse_caps
 from ariacluster_node.system.clock import Clock
 
 DEFAULTS = ClusterSettings()
@@ -180,7 +180,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
         "strategy": _parse_strategy,
         "slow_mode": _parse_slow_mode,
         "slow_hours": _check_slow_hours,
-        "data_cap": _check_data_cap,
+        "data_cap": _normalize_data_cap,
         "time_zone": _check_time_zone,
         "path_aliases": _normalize_path_aliases,
         "torrent_nodes": str.strip,
@@ -216,7 +216,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
 
 def _parse_strategy(name: str) -> Strategy:
     try:
-        return Strategy(name)
+        return Strategy(name.lower())
     except ValueError:
         known = ", ".join(strategy.value for strategy in Strategy)
         raise InvalidInput("input.strategy", name=repr(name), valid=known, field="strategy") from None
@@ -224,7 +224,7 @@ def _parse_strategy(name: str) -> Strategy:
 
 def _parse_slow_mode(mode: str) -> SlowMode:
     try:
-        return SlowMode(mode)
+        return SlowMode(mode.lower())
     except ValueError:
         raise InvalidInput("input.mode", name=repr(mode), valid=", ".join(SlowMode), field="slow_mode") from None
 
@@ -234,9 +234,9 @@ def _check_slow_hours(text: str) -> str:
     return text
 
 
-def _check_data_cap(text: str) -> str:
-    parse_caps(text)
-    return text
+def _normalize_data_cap(text: str) -> str:
+    read_data_caps(text)
+    return with_decimal_points(text)
 
 
 def _normalize_path_aliases(text: str) -> str:
@@ -285,10 +285,11 @@ def _encrypt_notify_targets(text: str, known: list[str], credentials: Credential
     A URL in the redacted form that `show` returns stands for the matching target in `known`.
     """
     targets = {redact_target(target, credentials): target for target in known}
-    for url in set(text.split()) - targets.keys():
+    urls = split_addresses(text)
+    for url in set(urls) - targets.keys():
         check_target(url)
         targets[url] = credentials.encrypt_url(url)
-    chosen = dict.fromkeys(targets[url] for url in text.split())
+    chosen = dict.fromkeys(targets[url] for url in urls)
     if len(chosen) > MAX_TARGETS:
         raise InvalidInput("input.notify_many", n=MAX_TARGETS, field="notify")
     return " ".join(chosen)

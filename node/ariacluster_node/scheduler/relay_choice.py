@@ -6,13 +6,14 @@ Nodes without the tag `uplink` take no part, because a tag on only one node ofte
 from collections.abc import Iterable
 
 from ariacluster.domain.member import Member
+from ariacluster.domain.settings import DEFAULT_UPLINK
 from ariacluster.domain.task import Task, may_run
 from ariacluster_node.peers.status_report import NodeView
 from ariacluster_node.scheduler.placement import hold_for, unavailable_reason
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.origin_servers import OriginAccess, origins_of
-from ariacluster_node.state.traffic_usage import DEFAULT_UPLINK, uplink_of
+from ariacluster_node.state.traffic_usage import uplink_of
 
 
 def uses_relays(state: ClusterState) -> bool:

@@ -49,7 +49,7 @@ def encode_proposal(proposal: Proposal) -> bytes:
     try:
         _proposals.decode(encoded)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise _encoding_error(error) from None
+        raise InvalidInput("raft.not_encodable") from error
     return bytes([proposal.version]) + encoded
 
 
@@ -63,11 +63,7 @@ def _encoded(value: Proposal | Command) -> bytes:
         return _encoder.encode(value)
     except (OverflowError, UnicodeEncodeError) as error:
         # MessagePack can't encode an integer of more than 64 bits, or a string with a lone surrogate.
-        raise _encoding_error(error) from None
-
-
-def _encoding_error(error: Exception) -> InvalidInput:
-    return InvalidInput("raft.not_encodable", error=error)
+        raise InvalidInput("raft.not_encodable") from error
 
 
 def command_version_of(data: bytes) -> int:
@@ -82,7 +78,7 @@ def decode_proposal(data: bytes) -> Proposal:
     try:
         return _proposals.decode(memoryview(data)[1:])
     except (msgspec.MsgspecError, ValueError) as error:
-        raise InvalidInput("raft.not_decodable", error=error) from None
+        raise InvalidInput("raft.not_decodable") from error
 
 
 def encode_snapshot(taken: Snapshot) -> Iterator[bytes]:

@@ -143,7 +143,7 @@ class Replica:
             raise  # Newer nodes can read the entry, so skipping it would make this copy differ from theirs.
         except AriaClusterError as error:
             # No node can read the entry, so skipping it keeps all copies of the state equal.
-            log.error("log entry skipped", index=index, reason=error.detail)
+            log.error("log entry skipped", index=index, reason=error.detail, cause=error.__cause__)
             return False
         members = self.committed.members  # A member that this entry removes must still hear of that.
         settings = self.committed.settings

@@ -1,4 +1,4 @@
-"""Count the transferred bytes per day by node, tag and uplink for a year, and parse the monthly data caps of uplinks.
+"""Count the transferred bytes per day by node, tag and uplink for a year, and look up the monthly data caps of uplinks.
 
 An uplink is an internet connection. Nodes with the same tag `uplink=NAME` share one, and so do all nodes without this tag.
 """
@@ -8,8 +8,9 @@ from collections.abc import Iterable, Mapping
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
+from ariacluster.domain.settings import DEFAULT_UPLINK
 from ariacluster.protocol.cluster_resources import DayUsage
-from ariacluster.units import parse_size
+from ariacluster.protocol.text_values import read_data_caps
 
 MAX_DAYS = 366
 """The number of days that the statistics keep. This and the following limits bound their size, whatever nodes report."""
@@ -20,8 +21,6 @@ MAX_BYTES = 2**53
 
 OTHERS = ""
 """The name under which further nodes, tags or uplinks are counted once a day has `MAX_NAMES` of them."""
-
-DEFAULT_UPLINK = "default"
 
 
 def add_usage(days: Mapping[str, DayUsage], more: DayUsage) -> dict[str, DayUsage]:
@@ -71,22 +70,9 @@ def used_since(days: Iterable[DayUsage], first: str) -> Counter[str]:
     return sum((Counter(usage.uplinks) for usage in days if usage.day >= first), Counter())
 
 
-def parse_caps(text: str) -> dict[str, int]:
-    """Parse `1 TB, lte=20 GB` into bytes by uplink. Raises `InvalidInput`."""
-    caps = {}
-    for part in filter(None, map(str.strip, text.split(","))):
-        name, _, size = part.rpartition("=")
-        uplink, cap = name.strip() or DEFAULT_UPLINK, parse_size(size.strip())
-        if cap is None or uplink in caps:
-            # An uplink may have only one cap. That also refuses a decimal comma: `1,5 TB` would be two caps, `1` and `5 TB`.
-            raise InvalidInput("input.data_cap", text=text, field="data_cap")
-        caps[uplink] = cap
-    return caps
-
-
 def cap_of(text: str, uplink: str) -> int:
     """Return the bytes per month that the setting `data_cap` allows this uplink; 0: no cap."""
     try:
-        return parse_caps(text).get(uplink, 0)
+        return read_data_caps(text).get(uplink, 0)
     except InvalidInput:
         return 0

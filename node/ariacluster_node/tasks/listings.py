@@ -90,5 +90,5 @@ def _decompress(data: bytes) -> list[Entry]:
     try:
         entries = _decode(zlib.decompressobj().decompress(data, MAX_PAGE_BYTES))
     except (zlib.error, ValueError, msgspec.MsgspecError) as error:
-        raise InvalidInput("peer.not_decodable", error=error) from None
+        raise InvalidInput("peer.not_decodable") from error
     return entries[:PAGE_ENTRIES]

@@ -101,7 +101,7 @@ class RelayServer:
         try:
             request = _decode(body)
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-            raise InvalidInput("peer.not_decodable", error=error) from None
+            raise InvalidInput("peer.not_decodable") from error
 
         async def watch() -> None:
             while self._allowed_task(node, task_id):  # noqa: ASYNC110

@@ -29,7 +29,7 @@ BAD = [
     ({}, "url", "url"),
     ({"url": NEVER, "urls": [NEVER]}, "url", "either"),
     ({"url": NEVER, "speed": 3}, "speed", "Unknown field"),
-    ({"url": 3}, "url", "Expected"),
+    ({"url": 3}, "url", "Must be a text."),
     ({"url": "gopher://host/x"}, "url", "scheme"),
     ({"url": "file:///etc/passwd"}, "url", "scheme"),
     ({"url": NEVER, "dir": "../up"}, "dir", "inside"),

@@ -16,6 +16,14 @@ CLUSTER_HEAD = """\
 These apply to all nodes at once. Change them in the web app, or with `ariacluster settings KEY=VALUE`. An empty value
 restores the default. Folders and ports are [node settings](node-settings.md).
 
+| you write | meaning |
+|---|---|
+| `5M`, `5 MB`, `5 Mb/s` | 5,000,000 bytes; `5 MiB` counts in powers of 1024 |
+| `10 Mbit/s`, `10 Mbps` | bits: 1,250,000 bytes per second |
+| `1.5 GB`, `1,5 GB` | the same size; thousands separators, as in `1,500 MB`, are refused |
+| `90s`, `10 min`, `1h30m`, `7d` | a duration |
+| `50` | bytes or seconds; the web app asks for a unit |
+
 | setting | meaning | default |
 |---|---|---|
 """
@@ -28,6 +36,8 @@ NODE_HEAD = """\
 These apply to one node, from its next start. Write them in its [settings file](platforms.md#folders-and-logs)
 (`slots = 8`). Environment variables (`ARIACLUSTER_SLOTS=8`) override the file, and options of `ariacluster up` (`--slots 8`)
 override both. Speed limits and deliveries are [cluster settings](cluster-settings.md).
+
+Choices such as `machine` may have any case. In the file, put a Windows path in single quotes: `dir = 'D:\\Downloads'`.
 
 | setting | meaning | default |
 |---|---|---|

@@ -42,19 +42,17 @@ async def test_only_json_is_read(content_type: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "field"),
+    ("body", "field", "detail"),
     [
-        (b'{"url": 5}', "url"),
-        (b'{"urls": ["a", 5]}', "urls[1]"),
-        (b'{"tags": {"a": 5}}', "tags[...]"),
-        (b"[]", None),
+        (b'{"url": 5}', "url", "Must be a text."),
+        (b'{"urls": ["a", 5]}', "urls[1]", "Must be a text."),
+        (b'{"tags": {"a": 5}}', "tags", "Each value must be a text."),
+        (b"[]", None, "Must be an object with names and values."),
     ],
 )
-async def test_wrong_value_names_its_field(body: bytes, field: str | None) -> None:
+async def test_wrong_value_names_its_field(body: bytes, field: str | None, detail: str) -> None:
     error = await refused(body)
-    assert error.field == field
-    assert error.detail.startswith("Expected ")
-    assert "$" not in error.detail
+    assert (error.field, error.detail) == (field, detail)
 
 
 async def test_unknown_field_is_named() -> None:

@@ -140,6 +140,7 @@ async def test_rm_removes_a_node(site: ServedSite, run: Run) -> None:
     await site.commit(*(MarkLost(site.nodes[name].me.id, 1) for name in ("nas", "old")))
     refused = await run("node", "rm", "pi")
     assert refused.code == 1 and "pi is online." in refused.err
+    assert "use --force" in refused.err and "force=true" not in refused.err
     async with site.changing_voters():
         assert (await run("node", "rm", "pi", "--force")).out == "Removed pi from the cluster.\n"
         assert (await run("node", "rm", "nas")).code == 0
@@ -255,6 +256,24 @@ async def test_node_set_changes_tags_and_shows_where_each_comes_from(site: Serve
         assert (ran.code, ran.out, "--tag" in ran.err) == (code, "", True)
     assert await tags_after("own") == {"place": "cellar", "vpn": "yes"}
     assert site.leader().node_actions.find("pi").limits == NodeLimits(slots=3)
+    assert await tags_after("vpn=no gpu=yes") == {"place": "cellar", "vpn": "no", "gpu": "yes"}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "line"),
+    [
+        (["settings", "slow_speed_limit=2"], "slow_speed_limit: Must be a speed of at least 1 kB/s."),
+        (["settings", "data_cap_day=31"], "data_cap_day: Must be a whole number from 1 to 28."),
+        (["settings", "max_attempts=0"], "max_attempts: Must be a whole number from 1 to 100."),
+        (
+            ["node", "set", "alpha", "--download-limit", "99999999999999 TB"],
+            "--download-limit: Must be a speed from 0 to 1 PB/s.",
+        ),
+    ],
+)
+async def test_value_out_of_range_names_the_range(run: Run, arguments: list[str], line: str) -> None:
+    ran = await run(*arguments)
+    assert (ran.code, ran.err) == (1, f"error: {line}\n")
 
 
 async def test_node_set_changes_slots_and_limits(site: ServedSite, api: ServedApi, run: Run) -> None:
@@ -743,6 +762,8 @@ async def test_input_file_adds_a_task_per_line(site: ServedSite, run: Run, tmp_p
         (["add", "http://a", "http://b", "--out", "x"], "--out"),
         (["add", "http://a", "http://b", "--mirror", "http://c"], "--mirror"),
         (["add", "http://a", "--tag", "x"], "KEY=VALUE"),
+        (["add", "http://a", "--tag", ""], "KEY=VALUE"),
+        (["settings", "speed_limit=0.1"], "less than one byte"),
         (["add", "-i", "/nowhere/at/all"], "Can't read"),
         (["status", "--frob"], "--frob"),
         (["statu"], "status"),

@@ -108,7 +108,8 @@ async def test_retry_delay_above_maximum_is_refused(
     ("field", "text"),
     [
         ("data_cap", "much"),
-        ("data_cap", "1,5 TB"),
+        ("data_cap", "1,500 TB"),
+        ("data_cap", "0.1"),
         ("time_zone", "../../etc/passwd"),
         ("time_zone", "Europe"),
         pytest.param("time_zone", "a." * 400 + "/b", id="time_zone-dots"),
@@ -125,6 +126,16 @@ async def test_invalid_text_names_its_field(site: FakeSite, field: str, text: st
     with pytest.raises(InvalidInput) as caught:
         await site.leader().services.cluster_settings.change(SettingsPatch(**{field: text}))
     assert caught.value.field == field
+
+
+async def test_data_cap_is_stored_with_decimal_points(site: FakeSite) -> None:
+    saved = await site.leader().services.cluster_settings.change(SettingsPatch(data_cap="1,5 TB, lte=2,5 GB"))
+    assert saved.data_cap == "1.5 TB, lte=2.5 GB"
+
+
+async def test_addresses_with_a_comma_between_them_are_two_targets(site: FakeSite) -> None:
+    patch = SettingsPatch(notify="http://127.0.0.1:1/one, http://127.0.0.1:1/two,http://127.0.0.1:1/one")
+    assert len((await site.leader().services.cluster_settings.change(patch)).notify_targets) == 2
 
 
 async def test_full_disk_is_reported_unless_the_user_turns_it_off(site: FakeSite) -> None:
