@@ -407,7 +407,7 @@ class NodeClient:
 
     async def test_notifications(self) -> None:
         """Send a message to all targets of the setting `notify`. Raises `Conflict` if one doesn't get it."""
-        await self._transport.call("POST", routes.NOTIFICATIONS_TEST, idempotent=False)
+        await self._patient().call("POST", routes.NOTIFICATIONS_TEST, idempotent=False)
 
     async def statistics(self) -> StatisticsResource:
         """Return the cluster's traffic per day and per uplink, with the data caps."""

@@ -16,6 +16,8 @@ PRODUCT = ("ariacluster", "node/ariacluster_node", "ui/ariacluster_ui", "scripts
 MAX_LINE_LENGTH = 120
 MAX_LINES = 800
 _BROWSER_SUFFIXES = (".js", ".vue")
+_NOT_OURS = {"dist", "node_modules"}
+"""The folders with built and installed files."""
 
 Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -64,7 +66,7 @@ def check_paths(paths: list[Path]) -> list[str]:
     """Return the findings of the source files at or below these paths, as `FILE:LINE: ADVICE`."""
     lines = []
     for path in paths:
-        files = [path] if path.is_file() else sorted(path.rglob("*"))
+        files = [path] if path.is_file() else sorted(file for file in path.rglob("*") if not _NOT_OURS & {*file.parts})
         for file in files:
             for finding in _check_file(file):
                 lines.append(f"{file}:{finding.line}: {finding.advice}")

@@ -15,8 +15,9 @@ from tests.support.documentation.screenshots import SIMULATED
 
 ROOT = DOCS.parent
 FOLDERS = [ROOT / name for name in ("ariacluster", "config", "docs", "node", "scripts", "tests", "ui")]
-FILES = [file.as_posix() for file in (*ROOT.iterdir(), *(file for folder in FOLDERS for file in folder.rglob("*")))]
-PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in folder.rglob("*.md"))]
+SOURCES = [file for folder in FOLDERS for file in folder.rglob("*") if "node_modules" not in file.parts]
+FILES = [file.as_posix() for file in (*ROOT.iterdir(), *SOURCES)]
+PAGES = [*ROOT.glob("*.md"), *(file for file in SOURCES if file.suffix == ".md")]
 PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / name).rglob("__init__.py")]
 OUTSIDE_THE_REFERENCE = sorted(DOCS.glob("*.md"))
 NO_GUIDES = ("README.md", "how-it-works.md", "known-problems.md", "contributing.md")

@@ -4,7 +4,7 @@ Each docstring names the component's props, the events that it emits to Python, 
 Python (see `Layout.send`).
 """
 
-from ariacluster_ui.assets import VueComponent
+from ariacluster_ui.vue_component import VueComponent
 
 
 class AppFrame(VueComponent):
@@ -13,7 +13,6 @@ class AppFrame(VueComponent):
     The prop `hasLogin` says whether the browser can log out. The message `ticket` lets the page move to another node.
 
     Events:
-        add: The user wants to add downloads.
         visible: The tab has become visible (true) or hidden (false).
         slow: The user has switched slow mode on or off.
         undo: The user has clicked Undo in the toast with the given id.
@@ -24,7 +23,6 @@ class PageHeader(VueComponent):
     """The title of a page, the state of the cluster and, if something needs the user, a banner.
 
     Events:
-        add: The user wants to add downloads.
         join: The user wants to join another cluster.
         home: The user wants to mark the current network as a home network.
     """
@@ -43,7 +41,7 @@ class EmptyState(VueComponent):
 class FirstSteps(VueComponent):
     """Cards that tell a new user what to do first, shown while the cluster has no downloads.
 
-    It emits `add` to add downloads, `invite` to add a node, and `phone` like `AccessSettings`.
+    It emits `invite` to add a node, and `phone` like `AccessSettings`.
     The prop `destination` is the same as in `KeyFigures`.
     """
 
@@ -51,7 +49,7 @@ class FirstSteps(VueComponent):
 class Newcomers(VueComponent):
     """Cards with the nodes and browsers that wait to be allowed in, and with the code of a node that works alone.
 
-    It emits `allow` with an entered code. The props `busy` and `error` and the message `code_allowed` are the answer.
+    It emits `allow` with an entered code.
     """
 
 
@@ -119,11 +117,12 @@ class AddDownloads(VueComponent):
 
     Events:
         check: The text has changed. The answer is `links_checked`.
+        checkFirst: The same, but the user has sent the form, which waits for the answer.
         preview: The dialog needs the files of a folder. The answer is `folder_listed`.
         login: The user wants to log in to the server of the folder. `folder_login` says when that is done.
-        submit: The user has sent the form. The answer is `add_result`.
+        submit: The user has sent the form. The result is an `AddResult`.
 
-    The message `open_add_dialog` opens it.
+    The prop `limits` has the kind of unit of each limit. The message `open_add_dialog` opens it.
     """
 
 
@@ -138,8 +137,7 @@ class TaskList(VueComponent):
 
     Events:
         view: The view has changed. The answer is `tasks_page`, and later changes of its rows come as `tasks_changed`.
-        action: Run the `action` on the tasks with the `ids`, or on `all` that match the view. The answer is `action_done`,
-            with the event's `request` number.
+        action: Run the `action` on the tasks with the `ids`, or on `all` that match the view.
     """
 
 
@@ -164,7 +162,7 @@ class TaskDetail(VueComponent):
 class Activity(VueComponent):
     """The history of the cluster, by day. The prop `filters` has the kinds of events that each filter shows.
 
-    It emits `older` when the user scrolls to the end, and receives the answer as `older_events`.
+    It emits `older` when the user scrolls to the end, and gets their `rows` as the result.
     """
 
 
@@ -198,10 +196,11 @@ class AccessSettings(VueComponent):
 class SettingsForm(VueComponent):
     """The form with the settings of the cluster and of this browser.
 
-    The prop `values` has the cluster's settings as text. The slots `access` and `programs` take two further sections.
+    The prop `values` has the cluster's settings as text, and `units` the kind of each one that has a unit.
+    The slots `access` and `programs` take two further sections.
 
     Events:
         load: The component needs the prop `values`.
         test: The user wants a test notification.
-        save: The user wants to save. The argument has only the changed fields.
+        save: The user wants to save. The argument has only the changed fields. The result has the new `values`.
     """

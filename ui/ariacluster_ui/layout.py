@@ -16,8 +16,9 @@ from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import week_minute
 from ariacluster_ui.components import AppFrame, PageHeader
 from ariacluster_ui.i18n import t, translate
-from ariacluster_ui.live_updates import Tab, to_javascript
+from ariacluster_ui.live_updates import Tab
 from ariacluster_ui.store import Store
+from ariacluster_ui.vue_component import send, to_javascript
 
 Undo = Callable[[], Awaitable[object]]
 """The handler of the Undo button of a toast."""
@@ -38,7 +39,7 @@ class Layout:
         self.client = tab.client
         self._undo_actions: dict[str, Undo] = {}
         """The handlers of the Undo buttons, by the id of their toast."""
-        self._undo_ids = itertools.count(1)
+        self._toast_numbers = itertools.count(1)
         self._watching = False
         """Whether the store keeps any tasks up to date for the current page."""
         self._open_join_dialog = open_join_dialog
@@ -51,10 +52,9 @@ class Layout:
     def build(self) -> None:
         """Add the navigation and the area for toasts to the tab, and connect their events."""
         frame = AppFrame(hasLogin=self.has_login)
-        frame.on("add", lambda _: self.open_add_dialog())
-        frame.on("visible", self._set_visible)
-        frame.on("undo", self._run_undo)
-        frame.on("slow", self._toggle_slow_mode)
+        frame.on_query("visible", self._set_visible)
+        frame.on_action("undo", self._run_undo)
+        frame.on_action("slow", self._toggle_slow_mode)
         self.client.on_delete(lambda: self.watch_tasks(()))
 
     def start_page(
@@ -83,23 +83,17 @@ class Layout:
         header = PageHeader(
             title=title, topics=sorted(topics), showSpeed=speed, showAttention=attention, back=back, backText=back_text
         )
-        header.on("add", lambda _: self.open_add_dialog())
-        header.on("join", lambda _: self.open_join_dialog())
-        header.on("home", self._make_network_home)
+        header.on_action("join", lambda _: self.open_join_dialog())
+        header.on_action("home", self._make_network_home)
         return header
-
-    def open_add_dialog(self) -> None:
-        """Open the dialog for new downloads."""
-        self.send({"type": "open_add_dialog"})
 
     def open_join_dialog(self) -> None:
         """Open the dialog that joins another cluster."""
         self._open_join_dialog(self)
 
     def send(self, message: dict[str, Any]) -> None:
-        """Send a message to this tab at once. In the browser, the `onMessage` handler for the message's `type` gets it."""
-        if not self.client.is_deleted:
-            self.client.run_javascript(f"ariacluster.receive({to_javascript(message)})")
+        """Send a message to this tab at once, outside of the pushes."""
+        send(self.client, message)
 
     async def watch_tasks(self, ids: Iterable[str]) -> None:
         """Keep these tasks up to date in `store.tasks` while the current page is shown."""
@@ -107,41 +101,51 @@ class Layout:
         self._watching = bool(wanted)
         await self.store.watch(self.client.id, wanted)
 
-    def toast(self, text: str, *, tone: str = "plain", undo: Undo | None = None, seconds: float | None = None) -> None:
-        """Show a short message that disappears by itself. `tone` is `plain`, `ok` or `error`. `undo` adds an Undo button."""
-        toast: dict[str, Any] = {"text": text, "tone": tone}
+    def toast(self, text: str, *, tone: str = "plain", undo: Undo | None = None, seconds: float | None = None) -> str:
+        """Show a short message that disappears by itself, and return its id.
+
+        `tone` is `plain`, `ok` or `error`. `undo` adds an Undo button.
+        """
+        toast_id = f"server-{next(self._toast_numbers)}"
+        toast: dict[str, Any] = {"id": toast_id, "text": text, "tone": tone}
         if seconds is not None:
             toast["seconds"] = seconds
         if undo is not None:
-            toast["id"] = f"undo-{next(self._undo_ids)}"
             toast["action"] = t("undo")
-            self._undo_actions[toast["id"]] = undo
+            self._undo_actions[toast_id] = undo
         if not self.client.is_deleted:
             self.client.run_javascript(f"ariacluster.showToast({to_javascript(toast)})")
+        return toast_id
+
+    def dismiss_toast(self, toast_id: str) -> None:
+        """Take a toast away before its time is over."""
+        self.send({"type": "dismiss_toast", "id": toast_id})
 
     @contextmanager
     def showing_errors(self, prefix: str = "") -> Iterator[None]:
-        """Catch any `AriaClusterError` in the block, and show it as a toast that begins with `prefix`."""
+        """Show any `AriaClusterError` of the block as a toast that begins with `prefix`.
+
+        This is for timers and background work. The handler of an event just raises its error.
+        """
         try:
             yield
         except AriaClusterError as error:
             self.toast(f"{prefix} {translate(error.message)}".strip(), tone="error")
 
-    def _set_visible(self, event: Any) -> None:
-        self.tab.visible = bool(event.args)
+    def _set_visible(self, is_visible: object) -> None:
+        self.tab.visible = bool(is_visible)
 
     async def _toggle_slow_mode(self, _: object) -> None:
         """Switch slow mode on or off. If the weekly schedule gives the same result right now, follow the schedule again."""
-        with self.showing_errors():
-            settings = await self.store.client.settings()
-            now = time.time_ns() // 1_000_000
-            minute = week_minute(now, settings.time_zone)
-            wants_slow = not is_slow(settings, now, minute)
-            chosen = SlowMode.ON if wants_slow else SlowMode.OFF
-            schedule_agrees = wants_slow == is_scheduled(settings, minute)
-            mode = SlowMode.AUTO if schedule_agrees else chosen
-            settings = await self.store.client.update_settings(SettingsPatch(slow_mode=mode.value))
-            self.send({"type": "slow_mode", "mode": chosen.value, "until": settings.slow_mode_until})
+        settings = await self.store.client.settings()
+        now = time.time_ns() // 1_000_000
+        minute = week_minute(now, settings.time_zone)
+        wants_slow = not is_slow(settings, now, minute)
+        chosen = SlowMode.ON if wants_slow else SlowMode.OFF
+        schedule_agrees = wants_slow == is_scheduled(settings, minute)
+        mode = SlowMode.AUTO if schedule_agrees else chosen
+        settings = await self.store.client.update_settings(SettingsPatch(slow_mode=mode.value))
+        self.send({"type": "slow_mode", "mode": chosen.value, "until": settings.slow_mode_until})
 
     async def _make_network_home(self, _: object) -> None:
         """Mark the current network as a home network, so that other machines on it can use this node.
@@ -149,18 +153,16 @@ class Layout:
         Only a visitor on the node's own machine may do that. The web app has to check this itself, because for the node, all
         its requests come from that machine.
         """
-        with self.showing_errors():
-            if not is_this_machine(self.tab.visitor):
-                raise Forbidden("home.owner_only")
-            await self.store.client.set_home()
-            self.toast(t("problem.home_done"), tone="ok", undo=self._forget_network)
+        if not is_this_machine(self.tab.visitor):
+            raise Forbidden("home.owner_only")
+        await self.store.client.set_home()
+        self.toast(t("problem.home_done"), tone="ok", undo=self._forget_network)
 
     async def _forget_network(self) -> None:
         """Undo `_make_network_home`."""
         await self.store.client.set_home(False)
 
-    async def _run_undo(self, event: Any) -> None:
-        undo = self._undo_actions.pop(str(event.args), None)
+    async def _run_undo(self, toast_id: object) -> None:
+        undo = self._undo_actions.pop(str(toast_id), None)
         if undo is not None:
-            with self.showing_errors():
-                await undo()
+            await undo()

@@ -88,9 +88,9 @@ class LoginForms:
     def _login_page(self, request: Request, target: str, error: AriaClusterError | None = None) -> Response:
         """Return the login page with the browser's code, which is a new one unless the browser has one already."""
         code = self._code_of(request) or new_code()
-        status, reason = (error.status, translate(error.message)) if error else (200, "")
+        status, problem = (error.status, _error_values(error, wrong_password="password")) if error else (200, {})
         way, node = self._way_in(), self._store.node_name
-        page = render(request, "login", status, way=way, code=code, target=target, node=node, error=reason)
+        page = render(request, "login", status, way=way, code=code, target=target, node=node, **problem)
         return self._with_code(request, code, page)
 
     async def _try_code(self, request: Request) -> Response:
@@ -180,7 +180,7 @@ class LoginForms:
             change = self._store.change_password(password, form.get("current", ""))
             return await self._set_password(request, password, change)
         except AriaClusterError as error:
-            return render(request, "password", error.status, error=translate(error.message))
+            return render(request, "password", error.status, **_error_values(error, wrong_password="current"))
 
     async def _lock(self, request: Request) -> Response:
         """Show or process the form that sets the first password."""
@@ -195,15 +195,15 @@ class LoginForms:
 
     async def _set_first_password(self, request: Request, form: dict[str, str]) -> Response:
         """Set the password if the form was posted with its confirmation. Otherwise, show who keeps access."""
-        client, status, reason = self._store.client, 200, ""
+        client, status, problem = self._store.client, 200, {}
         if request.method == "POST" and "confirm" in form:
             try:
                 password = _new_password(form)
                 return await self._set_password(request, password, client.lock(password, form["confirm"]))
             except AriaClusterError as error:
-                status, reason = error.status, translate(error.message)
+                status, problem = error.status, _error_values(error)
         plan = await client.lock_plan()
-        return render(request, "lock", status, plan=plan, is_https=uses_https(request), error=reason)
+        return render(request, "lock", status, plan=plan, is_https=uses_https(request), **problem)
 
     async def _set_password(self, request: Request, password: str, change: Awaitable[AccessChangeResource]) -> Response:
         """Await the request `change` that sets the password, end the older logins, and log the visitor in again.
@@ -286,10 +286,19 @@ async def _warning_of(change: Awaitable[AccessChangeResource]) -> str:
     return t("account.offline_nodes", nodes=", ".join(offline)) if offline else ""
 
 
+def _error_values(error: AriaClusterError, wrong_password: str = "") -> dict[str, str]:
+    """Return the values with which a form shows an error. `wrong_password` is the field of the password that is checked."""
+    field = error.field if error.field in ("password", "repeated") else ""
+    return {
+        "error": translate(error.message),
+        "field": wrong_password if isinstance(error, Unauthorized) else field or "",
+    }
+
+
 def _new_password(form: dict[str, str]) -> str:
     """Return the form's new password. Raises `InvalidInput` if its repetition differs."""
     if form.get("password") != form.get("repeated"):
-        raise InvalidInput("account.passwords_differ")
+        raise InvalidInput("account.passwords_differ", field="repeated")
     return form.get("password", "")
 
 

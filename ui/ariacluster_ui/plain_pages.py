@@ -24,7 +24,7 @@ _templates = Environment(
 def render(request: HTTPConnection, name: str, status: int = 200, /, **values: Any) -> HTMLResponse:
     """Return the page of the template `static/html/NAME.html`, filled with the values.
 
-    The value `error` is a sentence that appears below the heading.
+    The value `error` is a sentence that appears below the heading, or below the password field that `field` names.
     """
     language = i18n.language.get()
     page = _templates.get_template(f"{name}.html").render(

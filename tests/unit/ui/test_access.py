@@ -56,7 +56,7 @@ def test_dashboard_names_few_newcomers_and_shows_the_own_code_only_next_to_a_clu
     assert (len(shown["newcomers"]), shown["count"], shown["own_code"]) == (MAX_NEWCOMERS, 50, CODE)
 
 
-async def test_field_shows_progress_and_then_the_error(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_code_is_answered_only_after_the_search(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
     has_searched = asyncio.Event()
 
     async def allow(_: NodeClient, code: str) -> None:
@@ -65,12 +65,11 @@ async def test_field_shows_progress_and_then_the_error(visitor: Visitor, monkeyp
 
     monkeypatch.setattr(NodeClient, "allow", allow)
     await visitor.open("/")
-    card = visitor.one(Newcomers)
-    await visitor.emit(Newcomers, "allow", "7kq2 m9xd 4htb")
-    await until(lambda: card.props["busy"], "the card shows progress")
+    request = await visitor.emit(Newcomers, "allow", "7kq2 m9xd 4htb")
+    await visitor.pushes()
+    assert visitor.messages("answer") == []
     has_searched.set()
-    assert await until(lambda: card.props["error"], "the card shows the error") == f"Nobody shows {CODE}."
-    assert not card.props["busy"]
+    assert (await visitor.answer(request))["error"]["text"] == f"Nobody shows {CODE}."
 
 
 @pytest.mark.parametrize("answer", ["yes", "no", "later"])
@@ -79,11 +78,11 @@ async def test_code_is_allowed_after_the_question_unless_a_node_is_a_strangers(
 ) -> None:
     monkeypatch.setattr(NodeClient, "allow", allow := AsyncMock(return_value=PHONE))
     await visitor.open("/")
-    await visitor.emit(Newcomers, "allow", CODE)
+    request = await visitor.emit(Newcomers, "allow", CODE)
     assert "nas and pi will get" in (await visitor.shown(Dialog)).props["text"]
     await visitor.emit(Dialog, "cancel" if answer == "later" else "confirm", {"not_mine": answer == "no"})
     if answer == "no":
-        assert "node rm" in await until(lambda: visitor.one(Newcomers).props["error"], "the card shows advice")
+        assert "node rm" in (await visitor.answer(request))["error"]["text"]
         allow.assert_not_awaited()
     else:
         await visitor.toast("firefox (192.0.2.7) is allowed")

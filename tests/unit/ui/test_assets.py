@@ -14,6 +14,7 @@ from ariacluster_ui.form_dialog import Dialog
 from ariacluster_ui.presenters.activity import EVENT_ICONS
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.tasks import STATUS_ICONS
+from ariacluster_ui.vue_component import VueComponent
 
 SOURCES = Path(__file__).parents[3] / "ui" / "frontend" / "src"
 TEMPLATES = sorted(SOURCES.rglob("*.vue"))
@@ -81,7 +82,7 @@ def test_every_component_is_imported() -> None:
 def test_every_element_has_a_component() -> None:
     exported = re.findall(r"default as (\w+)", (SOURCES / "components.js").read_text())
     elements = [*vars(components).values(), Dialog]
-    names = {kind.__name__ for kind in elements if isinstance(kind, type) and assets.VueComponent in kind.__bases__}
+    names = {kind.__name__ for kind in elements if isinstance(kind, type) and VueComponent in kind.__bases__}
     assert names == set(exported)
 
 

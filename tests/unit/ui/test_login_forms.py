@@ -54,7 +54,7 @@ async def test_incomplete_logout_deletes_the_cookie_and_warns(outcome: object, w
     response = await forms._logout(post((b"cookie", b"ariacluster_login_home=session")))
     assert warning in bytes(response.body)
     assert "Max-Age=0" in response.headers["Set-Cookie"]
-    tab.delete.assert_called_once()
+    tab.client.delete.assert_called_once()
 
 
 @pytest.mark.parametrize(

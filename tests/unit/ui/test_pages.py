@@ -10,8 +10,10 @@ import pytest
 from nicegui import Client
 
 from ariacluster.client.transport import CONNECT_TIMEOUT_S
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
+from ariacluster.protocol.requests import SettingsPatch
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_ui import app, layout
 from ariacluster_ui.components import (
@@ -25,6 +27,7 @@ from ariacluster_ui.components import (
     SettingsForm,
 )
 from ariacluster_ui.form_dialog import MAX_OPEN, Dialog
+from ariacluster_ui.vue_component import error_row
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.ui_visitor import Visitor, visit
 from tests.support.waiting import until
@@ -73,8 +76,7 @@ async def test_only_the_owner_makes_a_network_home(visitor: Visitor, monkeypatch
     await visitor.emit(PageHeader, "home")
     await visitor.toast("can now use")
     monkeypatch.setattr(layout, "is_this_machine", lambda _: False)
-    await visitor.emit(PageHeader, "home")
-    await visitor.toast("on the laptop itself")
+    assert "on the laptop itself" in (await visitor.ask(PageHeader, "home"))["error"]["text"]
     set_home.assert_awaited_once()
 
 
@@ -88,6 +90,7 @@ async def test_unknown_page_is_reported_inside_the_frame(visitor: Visitor) -> No
     await visitor.go("/nothing/of/ours")
     assert visitor.one(AppFrame)
     assert visitor.one(EmptyState).props["heading"] == "This page doesn’t exist"
+    assert (await visitor.user.http_client.get("/nothing/of/ours")).status_code == 404
 
 
 async def test_page_is_built_in_the_language_of_the_browser(visitor: Visitor) -> None:
@@ -147,8 +150,10 @@ class TestNodes:
         await visitor.open(f"/nodes/{node.name}")
         await visitor.emit(NodeHeader, "action", {"action": "limits", "id": node.id})
         values = {field["name"]: field["value"] for field in (await visitor.shown(Dialog)).props["fields"]}
-        await visitor.emit(Dialog, "confirm", values | {"download_limit": "quick"})
-        await until(lambda: visitor.one(Dialog).props["errorField"] == "download_limit", "the field is marked")
+        for text, advice in {"quick": "isn’t a speed", "50": "Add a unit", "99999999999999 TB": "Must be"}.items():
+            error = (await visitor.ask(Dialog, "confirm", values | {"download_limit": text}))["error"]
+            assert error["field"] == "download_limit"
+            assert advice in error["text"]
         await visitor.emit(Dialog, "confirm", values | {"download_limit": "20 MB/s"})
         await visitor.toast(f"Limits and tags of {node.name} saved")
         assert cluster.state.members[node.id].limits == NodeLimits(download_limit=20_000_000)
@@ -158,11 +163,17 @@ class TestNodes:
         cluster.site.consensus.voters.remove(node.id)  # nothing here would take its vote
         await visitor.open("/nodes")
         await visitor.emit(NodeCards, "action", {"action": "remove", "id": node.id})
-        await visitor.emit(Dialog, "confirm", {"force": False})
-        await until(lambda: "Stop it first" in visitor.one(Dialog).props["error"], "the error is shown")
+        refusal = (await visitor.ask(Dialog, "confirm", {"force": False}))["error"]["text"]
+        assert "Stop it first" in refusal
+        assert "force" not in refusal
         await visitor.emit(Dialog, "confirm", {"force": True})
         await visitor.toast(f"{node.name} removed from the cluster")
         assert node.id not in cluster.state.members
+
+        await until(lambda: node.id not in visitor.store.nodes and visitor.store.status.cluster.removed, "it is known")
+        await visitor.open(f"/nodes/{node.id}")
+        assert visitor.one(PageHeader).props["title"] == node.name
+        assert visitor.one(EmptyState).props["heading"] == f"{node.name} was removed from the cluster"
 
     async def test_leadership_is_transferred(self, cluster: BusySite, visitor: Visitor) -> None:
         await visitor.open("/nodes")
@@ -172,15 +183,63 @@ class TestNodes:
 
     async def test_unknown_node_is_reported(self, visitor: Visitor) -> None:
         await visitor.open("/nodes/nobody")
-        await visitor.emit(NodeHeader, "action", {"action": "drain", "id": "nobody"})
-        await visitor.toast("Node not found")
+        assert visitor.one(EmptyState).props["heading"] == "Node not found"
+        await visitor.open("/nodes")
+        answer = await visitor.ask(NodeCards, "action", {"action": "drain", "id": "nobody"})
+        assert answer["error"]["text"] == "Node not found"
+
+
+class TestRequests:
+    async def test_repeated_request_runs_once(self, cluster: BusySite, visitor: Visitor) -> None:
+        await visitor.open("/")
+        number = await visitor.emit(AppFrame, "slow")
+        await visitor.emit(AppFrame, "slow", number=number)
+        await visitor.answer(number)
+        await visitor.emit(AppFrame, "slow", number=number)
+        await visitor.pushes()
+        assert cluster.api.writes == ["PATCH /settings"]
+        assert len(visitor.messages("answer")) == 1
+
+    async def test_internal_error_is_answered(self, visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr(type(visitor.store.client), "set_home", AsyncMock(side_effect=ZeroDivisionError))
+        await visitor.open("/")
+        assert (await visitor.ask(PageHeader, "home"))["error"]["code"] == "internal"
+
+    @pytest.mark.parametrize(
+        ("path", "field"),
+        [
+            (None, ""),
+            ("dir", "dir"),
+            ("defaults.options.seed-time", "seed-time"),
+            ("origin_limits.a.org", "origin_limits"),
+        ],
+    )
+    def test_error_names_the_field_of_the_form(self, path: str | None, field: str) -> None:
+        assert error_row(InvalidInput("input.invalid", field=path))["field"] == field
+
+    @pytest.mark.parametrize(
+        ("unit", "text", "language", "reading"),
+        [
+            ("speed", "10 Mb/s", "en", "This means 10.0 MB/s, or 80 Mbit/s."),
+            ("speed", "10 Mbit/s", "de", "Das bedeutet 1,25 MB/s, also 10 Mbit/s."),
+            ("speed", "50", "en", "Add a unit, such as 50 MB/s."),
+            ("speed", "0", "en", ""),
+            ("duration", "90 s", "en", "This means 90 s."),
+            ("data_cap", "1T, lte=20G", "en", "This means 1.00 TB, lte=20.0 GB."),
+            ("data_cap", "500", "en", "Add a unit, such as 500 GB."),
+        ],
+    )
+    async def test_field_says_how_it_is_understood(
+        self, visitor: Visitor, unit: str, text: str, language: str, reading: str
+    ) -> None:
+        query, headers = {"unit": unit, "text": text}, {"Accept-Language": language}
+        assert (await visitor.user.http_client.get("/ui/reading", params=query, headers=headers)).text == reading
 
 
 class TestActivity:
     async def test_older_events_are_loaded_by_kind(self, cluster: BusySite, visitor: Visitor) -> None:
         await visitor.open("/activity")
-        await visitor.emit(Activity, "older", {"show": "settings", "node": "", "before": None, "key": "settings|"})
-        message = await visitor.message("older_events")
+        message = (await visitor.ask(Activity, "older", {"show": "settings", "node": "", "before": None}))["result"]
         assert [row["kind"] for row in message["rows"]] == ["settings_changed", "cluster_locked"]
         assert message["ended"]
 
@@ -198,12 +257,36 @@ class TestSettings:
         )
         assert visitor.one(SettingsForm).props["values"]["min_free"] == "2 GB"
 
-    async def test_invalid_setting_is_marked_and_nothing_is_saved(self, cluster: BusySite, visitor: Visitor) -> None:
+    @pytest.mark.parametrize(
+        ("name", "text"),
+        [
+            ("node_timeout", "a while"),
+            ("node_timeout", "30"),
+            ("speed_limit", "50"),
+            ("speed_limit", "0.1"),
+            ("data_cap", "500"),
+            ("slow_speed_limit", "2 B/s"),
+            ("data_cap_day", "31"),
+        ],
+    )
+    async def test_invalid_setting_is_marked_and_nothing_is_saved(
+        self, cluster: BusySite, visitor: Visitor, name: str, text: str
+    ) -> None:
         await visitor.open("/settings")
-        await visitor.emit(SettingsForm, "save", {"node_timeout": "a while"})
-        form = visitor.one(SettingsForm)
-        await until(lambda: form.props["errorField"] == "node_timeout", "the field is marked")
+        assert (await visitor.ask(SettingsForm, "save", {name: text}))["error"]["field"] == name
         assert cluster.api.writes == []
+
+    async def test_change_from_elsewhere_is_shown_before_it_is_replaced(
+        self, cluster: BusySite, visitor: Visitor
+    ) -> None:
+        await visitor.open("/settings")
+        await visitor.ask(SettingsForm, "load")
+        await visitor.store.client.update_settings(SettingsPatch(slow_hours="mon-fri 08:00-17:00"))
+        mine = {"slow_hours": "sat-sun 10:00-12:00"}
+        assert (await visitor.ask(SettingsForm, "save", mine))["error"]["code"] == "conflict"
+        assert visitor.one(SettingsForm).props["values"]["slow_hours"] == "mon-fri 08:00-17:00"
+        await visitor.ask(SettingsForm, "save", mine)
+        assert cluster.state.settings.slow_hours == mine["slow_hours"]
 
 
 class TestServer:
@@ -272,8 +355,7 @@ async def test_saving_keeps_server_limits_from_elsewhere(cluster: BusySite, visi
     await visitor.emit(SettingsForm, "load")
     await until(lambda: visitor.one(SettingsForm).props["values"], "the settings are shown")
     await cluster.site.commit(UpdateSettings(ClusterSettings(origin_limits={"old": 1, "theirs": 2})))
-    await visitor.emit(SettingsForm, "save", {"origin_limits": [["mine", "3"]]})
-    await until(lambda: visitor.one(SettingsForm).props["saveCount"], "they are saved")
+    await visitor.ask(SettingsForm, "save", {"origin_limits": [["mine", "3"]]})
     assert cluster.state.settings.origin_limits == {"theirs": 2, "mine": 3}
 
 

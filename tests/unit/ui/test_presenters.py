@@ -206,8 +206,8 @@ class TestSettings:
             ("min_free", "lots", "2 GB"),
             ("node_timeout", "a while", "10 min"),
             ("max_attempts", "-1", "whole number"),
-            ("max_attempts", "0", "Invalid value"),
-            ("relay", "maybe", "Invalid value"),
+            ("max_attempts", "0", "whole number from 1 to"),
+            ("relay", "maybe", "true or false"),
             ("origin_limits", [["", "4"]], "name of the server"),
         ],
     )

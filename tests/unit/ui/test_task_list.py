@@ -13,7 +13,7 @@ from ariacluster.protocol.routes import TASK_BULK_ACTIONS
 from ariacluster_node.state.commands import Cancel, Drain, WantCopy
 from ariacluster_ui import app
 from ariacluster_ui.actions import confirm_and_undo, pending_removals
-from ariacluster_ui.components import AppFrame, NodeCards, PageHeader, TaskList
+from ariacluster_ui.components import AddDownloads, AppFrame, NodeCards, PageHeader, TaskList
 from ariacluster_ui.form_dialog import Dialog
 from ariacluster_ui.i18n import TEXTS
 from ariacluster_ui.pages import task_list
@@ -162,10 +162,9 @@ async def show(visitor: Visitor, number: int = 1, **view: Any) -> dict[str, Any]
     return (await until(pages, f"page {number}"))[-1]
 
 
-async def run(visitor: Visitor, action: str, ids: list[str] | None = None, *, request: int = 1) -> None:
-    """Run an action on these tasks, or on everything that matches the view."""
-    event = {"action": action, "ids": ids or [], "all": ids is None, "request": request}
-    await visitor.emit(TaskList, "action", event)
+async def run(visitor: Visitor, action: str, ids: list[str] | None = None) -> int:
+    """Send an action for these rows, or for all that match. Return the number of the request."""
+    return await visitor.emit(TaskList, "action", {"action": action, "ids": ids or [], "all": ids is None})
 
 
 async def copy_two_files(cluster: BusySite) -> tuple[list[str], Member]:
@@ -256,10 +255,10 @@ class TestListActions:
     async def test_pause_is_reported_and_undone(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor, show="downloading")
         ids = cluster.ids("downloading")[:3]
-        await run(visitor, "pause", ids, request=7)
+        request = await run(visitor, "pause", ids)
         toast = await visitor.toast("3 downloads paused")
         assert {cluster.state.tasks[one].state for one in ids} == {"paused"}
-        assert (await visitor.message("action_done"))["request"] == 7
+        assert "error" not in await visitor.answer(request)
         await visitor.emit(AppFrame, "undo", toast["id"])
         await until(lambda: {cluster.state.tasks[one].state for one in ids} <= UNFINISHED, "they are resumed")
 
@@ -268,9 +267,8 @@ class TestListActions:
         await show(visitor, q=name_of(cluster.state.tasks[one]))
         await until(lambda: one in visitor.store.tasks, "the task is watched")
         with visitor.late_events():
-            await run(visitor, "pause", [one])
+            await visitor.answer(await run(visitor, "pause", [one]))
             await visitor.toast("1 download paused")
-            await visitor.message("action_done")
             assert visitor.messages("tasks_page")[-1]["rows"][0]["status"] == "paused"
             assert visitor.store.tasks[one].status == "downloading", "there was no event yet"
             await visitor.pushes(2)
@@ -297,9 +295,8 @@ class TestListActions:
     async def test_failed_action_is_finished(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
         cluster.api.faults.append(Unavailable("There is no leader."))
-        await run(visitor, "pause", cluster.ids("downloading"), request=9)
-        await visitor.toast("There is no leader.")
-        assert (await visitor.message("action_done"))["request"] == 9
+        answer = await visitor.answer(await run(visitor, "pause", cluster.ids("downloading")))
+        assert answer["error"]["text"] == "There is no leader."
 
     async def test_undo_resumes_only_what_was_paused(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
@@ -421,8 +418,7 @@ class TestListActions:
     @pytest.mark.parametrize("action", ["", "explode", "__class__"])
     async def test_unknown_action_is_ignored(self, cluster: BusySite, visitor: Visitor, action: str) -> None:
         await show(visitor)
-        await run(visitor, action, cluster.ids("downloading"))
-        await visitor.message("action_done")
+        await visitor.answer(await run(visitor, action, cluster.ids("downloading")))
         assert cluster.api.writes == []
 
     async def test_save_to_copies_finished_downloads_and_redirects_the_others(
@@ -537,10 +533,23 @@ class TestPendingRemovals:
         visitor.disconnect()
         await visitor.open("/downloads")
         assert (await show(visitor, number=2, show="failed"))["ids"] == before["ids"][3:]
-        for toast in ("undo-1", "undo-2"):
+        for toast in ("server-1", "server-2"):
             await visitor.emit(AppFrame, "undo", toast)
         await until(lambda: visitor.messages("tasks_page")[-1]["ids"] == before["ids"], "they are back")
         assert cluster.api.writes == [BULK] * 2
+
+    async def test_link_of_a_removed_download_is_added_again(
+        self, cluster: BusySite, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(pending_removals, "DELAY_S", 3600.0)
+        old = await visitor.store.client.task(cluster.ids("downloading")[0])
+        await show(visitor)
+        await visitor.answer(await run(visitor, "remove", [old.id]))
+        result = (await visitor.ask(AddDownloads, "submit", {"text": old.url}))["result"]
+        assert (result["added"], result["rejected"]) == (1, [])
+        assert old.id not in cluster.state.tasks
+        undo_toast = await visitor.toast("1 download removed")
+        assert (await visitor.message("dismiss_toast"))["id"] == undo_toast["id"]
 
     def test_undo_is_shown_for_less_than_the_delay(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.undo()

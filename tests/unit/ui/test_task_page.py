@@ -11,7 +11,7 @@ from ariacluster.protocol.error_documents import Problem
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.task_resources import BatchItem, LiveFile, LiveResource, TaskResource
 from ariacluster_ui.actions.submit_downloads import parse_options
-from ariacluster_ui.actions.task_dialogs import parse_changes, parse_tags
+from ariacluster_ui.actions.task_dialogs import parse_changes
 from ariacluster_ui.components import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
 from ariacluster_ui.form_dialog import Dialog
 from ariacluster_ui.presenters.link_check import check_text, rejected_rows, rejected_text
@@ -104,9 +104,13 @@ class TestForms:
         with pytest.raises(InvalidInput):
             parse_options({"not_before": "tomorrow"}, force=False)
 
-    def test_tags(self) -> None:
-        assert parse_tags("", "tags") == {}
-        assert parse_tags("a=1,\nb = 2=3", "tags") == {"a": "1", "b": "2=3"}
+    def test_tags_may_be_separated_by_spaces(self) -> None:
+        assert parse_options({"tags": "vpn=yes gpu=yes"}, force=False).tags == {"vpn": "yes", "gpu": "yes"}
+
+    def test_edit_leaves_untouched_tags_alone(self) -> None:
+        row = task(1, tags={"a": "x, y=z"})
+        assert parse_changes({"tags": "a=x, y=z", "priority": "high"}, row) == TaskPatch(priority="high")
+        assert parse_changes({"tags": "a=1, b=2"}, task(1, tags={"a": "1"})) == TaskPatch(tags={"b": "2"})
 
     def test_edit_sends_only_changes(self) -> None:
         row = task(1, tags={"a": "1"})
@@ -216,8 +220,8 @@ class TestPage:
         await open_task(visitor, row)
         cluster.api.faults.append(Unavailable("There is no leader."))
         await visitor.emit(TaskDetail, "action", {"action": "cancel"})
-        await visitor.emit(Dialog, "confirm", {})
-        await until(lambda: visitor.one(Dialog).props["error"] == "There is no leader.", "the error is shown")
+        assert (await visitor.ask(Dialog, "confirm", {}))["error"]["text"] == "There is no leader."
+        assert visitor.one(Dialog)
 
     async def test_messages_are_sent_again_when_the_component_is_ready(
         self, cluster: BusySite, visitor: Visitor
@@ -237,11 +241,22 @@ class TestPage:
         await cluster.site.complete(row.id)
         await open_task(visitor, row)
         await visitor.emit(TaskDetail, "action", {"action": "save_to"})
-        target, present, _ = (await visitor.shown(Dialog)).props["fields"]
+        _, present, _ = (await visitor.shown(Dialog)).props["fields"]
         choice = present["options"][0 if keeps else 1]["value"]
-        await visitor.emit(Dialog, "confirm", {"deliver_to": target["value"], "present": choice})
+        [target] = (node.id for node in visitor.store.nodes.values() if node.id != present["options"][1]["value"])
+        await visitor.emit(Dialog, "confirm", {"deliver_to": target, "present": choice})
         await visitor.toast("will be saved")
         assert cluster.api.writes == [f"POST /tasks/{row.id}/{path}"]
+
+    async def test_save_to_changes_only_the_copies(
+        self, cluster: BusySite, visitor: Visitor, row: TaskResource
+    ) -> None:
+        await cluster.site.complete(row.id)
+        await open_task(visitor, row)
+        await visitor.emit(TaskDetail, "action", {"action": "save_to"})
+        values = {field["name"]: field["value"] for field in (await visitor.shown(Dialog)).props["fields"]}
+        await visitor.ask(Dialog, "confirm", values | {"copies": "1"})
+        assert cluster.api.writes == [f"PATCH /tasks/{row.id}"]
 
     async def test_share_shows_link_and_qr_code(self, cluster: BusySite, visitor: Visitor, row: TaskResource) -> None:
         await cluster.site.complete(row.id)
@@ -300,8 +315,7 @@ class TestAddDialog:
     async def test_links_are_added_and_undo_removes_them(self, cluster: BusySite, visitor: Visitor) -> None:
         await visitor.open("/")
         form = {"text": "http://a.example/x\nhttp://b.example/y", "values": {"tags": "gpu=yes", "paused": True}}
-        await visitor.emit(AddDownloads, "submit", form | {"key": "k"})
-        message = await visitor.message("add_result")
+        message = (await visitor.ask(AddDownloads, "submit", form | {"key": "k"}))["result"]
         assert (message["added"], message["rejected"]) == (2, [])
         assert cluster.api.writes == ["POST /tasks/import"]
         added = cluster.site.tasks()[20:]
@@ -314,18 +328,27 @@ class TestAddDialog:
 
     async def test_empty_form_and_expired_file_are_reported(self, visitor: Visitor) -> None:
         await visitor.open("/")
-        await visitor.emit(AddDownloads, "submit", {"text": " ", "files": [], "values": {}})
-        assert (await visitor.message("add_result"))["error"] == "Paste a link or drop a file."
-        await visitor.emit(AddDownloads, "submit", {"text": "", "files": ["gone"], "values": {}})
-        await until(lambda: "Drop it again" in visitor.messages("add_result")[-1]["error"], "the file has expired")
+        empty = await visitor.ask(AddDownloads, "submit", {"text": " ", "files": [], "values": {}})
+        assert empty["error"]["text"] == "Paste a link or drop a file."
+        expired = await visitor.ask(AddDownloads, "submit", {"text": "", "files": ["gone"], "values": {}})
+        assert "Drop it again" in expired["error"]["text"]
+
+    async def test_undo_says_that_a_finished_file_stays(self, cluster: BusySite, visitor: Visitor) -> None:
+        await visitor.open("/")
+        await visitor.ask(AddDownloads, "submit", {"text": "http://a.example/x"})
+        added = cluster.site.tasks()[-1]
+        await cluster.site.complete(added.id)
+        await visitor.ask(AppFrame, "undo", (await visitor.toast("1 download added"))["id"])
+        assert added.id not in cluster.state.tasks
+        await visitor.toast("The finished files")
 
     async def test_torrent_is_uploaded_and_added(self, visitor: Visitor) -> None:
         await visitor.open("/")
         answer = await visitor.user.http_client.post("/ui/uploads", content=TORRENT)
         upload = answer.json()
         assert (upload["kind"], upload["name"], upload["size"]) == ("torrent", "set", 3)
-        await visitor.emit(AddDownloads, "submit", {"text": "", "files": [upload["token"]], "values": {}})
-        assert (await visitor.message("add_result"))["added"] == 1
+        answer = await visitor.ask(AddDownloads, "submit", {"text": "", "files": [upload["token"]], "values": {}})
+        assert answer["result"]["added"] == 1
 
     async def test_upload_has_a_size_limit(self, visitor: Visitor) -> None:
         client = visitor.user.http_client

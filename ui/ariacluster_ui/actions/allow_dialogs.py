@@ -1,15 +1,13 @@
 """Let newcomers in: a node or a browser by the code that it shows, or a phone by the QR code of a link."""
 
-from typing import Any
 from urllib.parse import urlsplit
 
-from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol.codes import parse_code
 from ariacluster.protocol.routes import WEB_LOGIN_LINK
 from ariacluster_ui.actions.confirm_nodes import confirm_nodes
 from ariacluster_ui.components import Newcomers
 from ariacluster_ui.form_dialog import Field, is_loopback, link_field, open_dialog, text_field
-from ariacluster_ui.i18n import t, translate
+from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 
 
@@ -28,19 +26,7 @@ def code_field(help: str) -> Field:
 
 def add_newcomers(layout: Layout) -> None:
     """Add the card that shows who is waiting to the page that is being built, and handle its field for codes."""
-    card = Newcomers(busy=False, error="")
-
-    async def submit(event: Any) -> None:
-        card.props.update(busy=True, error="")
-        try:
-            await allow(layout, event.args)
-        except AriaClusterError as error:
-            card.props.update(busy=False, error=translate(error.message))
-        else:
-            card.props["busy"] = False
-            layout.send({"type": "code_allowed"})
-
-    card.on("allow", submit)
+    Newcomers().on_action("allow", lambda code: allow(layout, code))
 
 
 def open_code_dialog(layout: Layout) -> None:
@@ -56,10 +42,9 @@ def open_code_dialog(layout: Layout) -> None:
 
 async def open_phone_dialog(layout: Layout, web_app_url: str) -> None:
     """Show the QR code of a one-time link. `web_app_url` is the address at which the user's browser has the web app."""
-    with layout.showing_errors():
-        url = (await layout.store.client.create_login_link()).url
-        # A node knows neither the address of a reverse proxy, nor where its container's ports are published.
-        if not is_loopback(web_app_url):
-            url = f"{web_app_url}{WEB_LOGIN_LINK}#{urlsplit(url).fragment}"
-        advice = t("task.share.loopback" if is_loopback(url) else "add_phone.scan")
-        open_dialog(t("add_phone.title"), advice, warnings=[t("add_phone.secret")], fields=[link_field("link", url)])
+    url = (await layout.store.client.create_login_link()).url
+    # A node knows neither the address of a reverse proxy, nor where its container's ports are published.
+    if not is_loopback(web_app_url):
+        url = f"{web_app_url}{WEB_LOGIN_LINK}#{urlsplit(url).fragment}"
+    advice = t("task.share.loopback" if is_loopback(url) else "add_phone.scan")
+    open_dialog(t("add_phone.title"), advice, warnings=[t("add_phone.secret")], fields=[link_field("link", url)])

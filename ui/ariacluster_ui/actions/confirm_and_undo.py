@@ -262,18 +262,18 @@ class TaskActions:
 
     async def run(self, action: str, target: Target) -> None:
         """Run an action of `ACTIONS`. If it can't be undone, only open a dialog that runs it when the user confirms."""
-        if ACTIONS[action].final:
-            with self._layout.showing_errors():
-                question = await target.confirmation(self._layout.store, action)
-                if isinstance(question, NothingToDelete):
-                    with self._layout.client.content:
-                        open_dialog(t("tasks.ask.nothing_to_delete"), warnings=question.warnings)
-                else:
-                    self._confirm(action, target, question)
+        if not ACTIONS[action].final:
+            try:
+                await self._run_now(action, target)
+            finally:
+                await self.on_change()
             return
-        with self._layout.showing_errors():
-            await self._run_now(action, target)
-        await self.on_change()
+        question = await target.confirmation(self._layout.store, action)
+        if isinstance(question, NothingToDelete):
+            with self._layout.client.content:
+                open_dialog(t("tasks.ask.nothing_to_delete"), warnings=question.warnings)
+        else:
+            self._confirm(action, target, question)
 
     def show_unchanged(self, result: Result) -> None:
         """Tell the user how many tasks were not changed, and why."""

@@ -66,11 +66,11 @@ async def _repeat(layout: Layout, dialog: Dialog, target: str, confirm: str) -> 
         try:
             result = await layout.store.client.join(target, confirm=confirm)
         except AriaClusterError as error:
-            dialog.props["error"] = translate(error.message)
+            dialog.props["warnings"] = [translate(error.message)]
             continue
         if result.outcome != "code":
             break
-        dialog.props.update(text=_text_of(result), fields=_command_of(result), error="")
+        dialog.props.update(text=_text_of(result), fields=_command_of(result), warnings=[])
     if not dialog.is_deleted:
         dialog.delete()
     with layout.client:

@@ -43,18 +43,27 @@ class Removal:
 _removals_of_all_tabs: set[Removal] = set()
 
 
-class PendingRemovals:
-    """The removals that the user of one tab can still undo, including those from before the tab was reloaded.
+async def finish_removals() -> None:
+    """Send the removals of all tabs to the node now, and wait for it.
 
-    When the web app stops, they are sent to the node at once.
+    Call this when the web app stops, and before downloads are added: the node would refuse a link as a duplicate if its
+    download is still about to be removed.
     """
+    removals = [*_removals_of_all_tabs]
+    for removal in removals:
+        removal.confirm()
+    for removal in removals:
+        await removal.finished.wait()
+
+
+class PendingRemovals:
+    """The removals that the user of one tab can still undo, including those from before the tab was reloaded."""
 
     def __init__(self, layout: Layout, actions: TaskActions) -> None:
         self._layout = layout
         self._actions = actions
         self._pending: set[Removal] = set()
         self._visitor = layout.client.ip or ""
-        layout.tab.on_close = self.send_all
         for removal in _removals_of_all_tabs:
             if removal.visitor == self._visitor and not removal.undone.done():
                 layout.client.on_connect(removal.postpone)
@@ -77,12 +86,6 @@ class PendingRemovals:
         background_tasks.create(self._send(removal), name="remove downloads")
         self._show(removal)
 
-    async def send_all(self) -> None:
-        """Send all removals now, and wait for the node."""
-        for removal in [*self._pending]:
-            removal.confirm()
-            await removal.finished.wait()
-
     def _show(self, removal: Removal) -> None:
         """Hide the removal's tasks in this tab, and show its toast with Undo."""
 
@@ -95,11 +98,12 @@ class PendingRemovals:
         async def refresh_afterwards() -> None:
             await removal.finished.wait()
             self._pending.remove(removal)
+            self._layout.dismiss_toast(toast_id)
             await self._actions.on_change()
 
         self._pending.add(removal)
         background_tasks.create(refresh_afterwards(), name="remove downloads")
-        self._layout.toast(t("tasks.done.remove", n=len(removal.ids)), undo=undo, seconds=UNDO_S)
+        toast_id = self._layout.toast(t("tasks.done.remove", n=len(removal.ids)), undo=undo, seconds=UNDO_S)
 
     async def _send(self, removal: Removal) -> None:
         """Wait until the time for an undo is over, and then have the node remove the tasks, unless the user has undone that."""

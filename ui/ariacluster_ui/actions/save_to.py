@@ -31,7 +31,7 @@ def ask_for_one(store: Store, task: TaskResource, on_saved: Callable[[], Awaitab
             await on_saved()
 
     if task.status == "completed":
-        fields = _fields_for_finished(store, task)
+        fields = _fields_for_finished(task)
     elif task.group:
         # Show the nodes that keep the folder now. `deliver_to` may name a node from which the folder has since been moved.
         fields = [save_to_field("", t("save_to.unchanged", nodes=[node.name for node in task.group.keepers]))]
@@ -48,15 +48,14 @@ def _storing_nodes(store: Store) -> list[NodeResource]:
     return [node for node in store.nodes.values() if not node.drained_at_start]
 
 
-def _fields_for_finished(store: Store, task: TaskResource) -> list[Field]:
+def _fields_for_finished(task: TaskResource) -> list[Field]:
     """Return the fields for a completed download: the node that gets the files, and whether an existing copy is deleted."""
     holders = {place.node.id: place.node.name for place in task.locations}
-    others = sorted(node.name for node in _storing_nodes(store) if node.status != "offline" and node.id not in holders)
     names = list(holders.values())
     options = [(KEEP, t("save_to.keep", nodes=names), t("sync.all_keep") if task.is_synced else "")]
     options += [(node, t("save_to.remove", node=name), t("save_to.remove_help")) for node, name in holders.items()]
     return [
-        save_to_field(next(iter(others), ""), t("save_to.unchanged", nodes=names), nodes_only=True),
+        save_to_field("", t("save_to.unchanged", nodes=names), nodes_only=True),
         {**radio_field("present", t("save_to.present"), KEEP, options), "needs": "deliver_to"},
     ]
 

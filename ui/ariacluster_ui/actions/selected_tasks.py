@@ -56,8 +56,7 @@ class ListActions(TaskActions):
         elif action.form:
             self._open_form(name, ManyTasks.with_ids(ids), view)
         elif action.delayed:
-            with self._layout.showing_errors():
-                await self._removals.add(ids)
+            await self._removals.add(ids)
             await self.on_change()
         else:
             await self.run(name, ManyTasks.with_ids(ids))
@@ -68,11 +67,10 @@ class ListActions(TaskActions):
 
     async def _open_dialog(self, action: str, task_id: str, node: str) -> None:
         """Run the action on a single task, as that task's own page does. `node` is the one by which the list is filtered."""
-        with self._layout.showing_errors():
-            task: TaskResource = await self._layout.store.client.task(task_id)
-            dialogs = TaskDialogs(self._layout, lambda: task, self.on_change)
-            with self._layout.client.content:
-                await dialogs.handle(action, node=node)
+        task: TaskResource = await self._layout.store.client.task(task_id)
+        dialogs = TaskDialogs(self._layout, lambda: task, self.on_change)
+        with self._layout.client.content:
+            await dialogs.handle(action, node=node)
 
     async def _run_on_all(self, action: str, view: dict[str, Any]) -> None:
         """Run the action on every task that matches the list's view, on all of its pages."""
@@ -81,15 +79,14 @@ class ListActions(TaskActions):
             self._layout.toast(t(f"tasks.nothing.{action}"))
             return
         parts = [matching]
-        with self._layout.showing_errors():
-            if ACTIONS[action].final or ACTIONS[action].form:
-                # The dialog names the number of downloads, so fix now which ones they are.
-                parts = await self._layout.store.client.freeze_filter(matching, exclude=self.removed_ids)
-            target = ManyTasks(parts, sum(len(part.ids) for part in parts), all_matching=True)
-            if ACTIONS[action].form:
-                self._open_form(action, target, view)
-            else:
-                await self.run(action, target)
+        if ACTIONS[action].final or ACTIONS[action].form:
+            # The dialog names the number of downloads, so fix now which ones they are.
+            parts = await self._layout.store.client.freeze_filter(matching, exclude=self.removed_ids)
+        target = ManyTasks(parts, sum(len(part.ids) for part in parts), all_matching=True)
+        if ACTIONS[action].form:
+            self._open_form(action, target, view)
+        else:
+            await self.run(action, target)
 
     def _open_form(self, action: str, target: ManyTasks, view: dict[str, Any]) -> None:
         """Open the dialog of `save_to`, `remove_copy`, `edit` or `move` for several downloads."""

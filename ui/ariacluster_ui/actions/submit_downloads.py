@@ -1,8 +1,9 @@
 """The dialog for new downloads: check the text as it is typed, preview a folder, submit it, and report what was rejected."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from nicegui import ui
@@ -16,13 +17,17 @@ from ariacluster.domain.hub_links import may_be_hub_file, quantization_of
 from ariacluster.domain.task_spec import DEFAULT_PRIORITY
 from ariacluster.domain.url_parser import server_of
 from ariacluster.protocol import input_file
+from ariacluster.protocol.conversion import convert
 from ariacluster.protocol.error_documents import problem_of
 from ariacluster.protocol.groups import GroupCreate, SingleFile
 from ariacluster.protocol.requests import ServerLogin, TaskCreate, TaskFilter
 from ariacluster.protocol.task_resources import BatchItem, ServerKey
+from ariacluster.protocol.text_values import read_tags
+from ariacluster.units import format_size
 from ariacluster_ui.actions.login_dialogs import ask_for_folder
+from ariacluster_ui.actions.pending_removals import finish_removals
 from ariacluster_ui.actions.server_key_dialog import ask_to_accept_key
-from ariacluster_ui.actions.task_dialogs import parse_interval, parse_tags
+from ariacluster_ui.actions.task_dialogs import parse_interval
 from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import HINT_S, Layout
@@ -43,6 +48,18 @@ The user waits for the check, which needs them only to recognize links to a Hugg
 """
 
 
+class AddResult(NamedTuple):
+    """The outcome of a submitted form. The dialog closes if nothing was rejected."""
+
+    added: int = 0
+    rejected: Sequence[dict[str, Any]] = ()
+    """A row for each of the first rejected links and files."""
+    unlisted: int = 0
+    """The number of further rejected ones."""
+    text: str = ""
+    """The part of the text that stays in the dialog."""
+
+
 class AddDialog:
     """Handles the events of the dialog for new downloads in one tab."""
 
@@ -61,42 +78,44 @@ class AddDialog:
         """The login that the user has entered only for the previewed folder, by that folder's link."""
         layout.client.on_delete(self._stop_listing)
         dialog = AddDownloads(limits=LIMITS)
-        dialog.on("check", self._check)
-        dialog.on("preview", self._preview)
-        dialog.on("login", self._ask_for_login)
-        dialog.on("submit", self._submit)
+        dialog.on_query("check", self._check)
+        dialog.on_action("checkFirst", self._check)
+        dialog.on_query("preview", self._preview)
+        dialog.on_action("login", self._ask_for_login)
+        dialog.on_action("submit", self._submit)
 
-    async def _check(self, event: Any) -> None:
+    async def _check(self, event: dict[str, Any]) -> None:
         """Tell the browser how many links the typed text has, and which lines are invalid."""
-        text = str(event.args.get("text", ""))[:MAX_TEXT]
+        text = str(event.get("text", ""))[:MAX_TEXT]
         with suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(SETTINGS_TIMEOUT_S):
                 settings = await self._layout.store.client.settings()
             self._hub = settings.hf_endpoint
             self._defaults = {"deliver_to": settings.deliver_to or "", "has_rules": bool(settings.delivery_rules)}
-        reply = {"type": "links_checked", "request": event.args.get("request"), "defaults": self._defaults}
+        reply = {"type": "links_checked", "request": event.get("request"), "defaults": self._defaults}
         self._layout.send(reply | check_text(text, self._hub))
 
     def _stop_listing(self) -> None:
         if self._listing is not None:
             self._listing.cancel()
 
-    async def _preview(self, event: Any) -> None:
+    async def _preview(self, event: dict[str, Any]) -> None:
         """Cancel the previous listing, and send the browser the files of the event's `folder`, if the event has one."""
         self._stop_listing()
-        if not event.args.get("folder"):
+        if not event.get("folder"):
             self._folder_logins = {}
             return
         self._listing, client = asyncio.current_task(), self._layout.store.client
-        reply = {"type": "folder_listed", "request": event.args.get("request")}
+        reply = {"type": "folder_listed", "request": event.get("request")}
+        await finish_removals()
         try:
-            preview = await client.preview_group(self._group_request(event.args))
+            preview = await client.preview_group(self._group_request(event))
             if preview.group:  # The folder was added before, so the dialog starts with the patterns from then.
                 known = (await client.task(preview.group)).group
                 if known:
                     reply["patterns"] = {"include": "\n".join(known.include), "exclude": "\n".join(known.exclude)}
         except AriaClusterError as error:
-            self._layout.send(reply | _error_fields(error) | _login_problem(error))
+            self._layout.send(reply | {"error": translate(error.message), "code": error.code} | _login_problem(error))
             if key := refused_key_in(error.message):
                 self._listing = None
                 ask_to_accept_key(self._layout, ServerKey(*key), lambda: self._preview(event))
@@ -104,16 +123,16 @@ class AddDialog:
             self._choices = choices_of(preview)
             self._layout.send(reply | {"preview": preview_row(preview), "files": self._choices})
 
-    def _ask_for_login(self, event: Any) -> None:
+    def _ask_for_login(self, event: dict[str, Any]) -> None:
         """Ask for the login of the previewed folder, and then let the browser list that folder again."""
-        link = str(event.args.get("url", ""))
+        link = str(event.get("url", ""))
 
         def use(login: ServerLogin | None) -> None:
             self._folder_logins = {link: login} if login else {}
             self._layout.send({"type": "folder_login"})
 
         if server := server_of(link):
-            ask_for_folder(self._layout, server, use, renews=bool(event.args.get("renews")))
+            ask_for_folder(self._layout, server, use, renews=bool(event.get("renews")))
 
     def _group_request(self, form: dict[str, Any]) -> GroupCreate:
         """Return the result of `parse_group`, with the login that the user has entered for that folder."""
@@ -129,25 +148,21 @@ class AddDialog:
         )
         return msgspec.structs.replace(request, defaults=defaults)
 
-    async def _submit(self, event: Any) -> None:
-        try:
-            await self._add(event.args)
-        except AriaClusterError as error:
-            self._layout.send({"type": "add_result", **_error_fields(error)})
+    async def _submit(self, form: dict[str, Any]) -> dict[str, Any]:
+        await finish_removals()
+        return (await self._add(form))._asdict()
 
-    async def _add(self, form: dict[str, Any]) -> None:
-        """Add the links and uploaded files of the submitted form, and report which of them the node has rejected."""
+    async def _add(self, form: dict[str, Any]) -> AddResult:
+        """Add the links and uploaded files of the submitted form, and return which of them the node has rejected."""
         text, tokens = str(form.get("text", "")), [str(token) for token in form.get("files", [])]
         if len(text) > MAX_TEXT:
             raise InvalidInput("add.too_long", field="text")
         if not text.strip() and not tokens:
             raise InvalidInput("add.nothing", field="text")
         if (form.get("folder") or {}).get("is_file"):
-            await self._add_hub_file(form)
-            return
+            return await self._add_hub_file(form)
         if form.get("folder") or form.get("values", {}).get("name"):
-            await self._add_group(form)
-            return
+            return await self._add_group(form)
         options = parse_options(form.get("values", {}), force=bool(form.get("force")))
         client = self._layout.store.client
         key = str(form.get("key", "")) or None  # With this idempotency key, a repeated click adds nothing twice.
@@ -188,13 +203,14 @@ class AddDialog:
                 self._uploads.discard(token)
             else:
                 rejected[file.name] = item
-        await self._report(added, rejected, remaining)
+        outcome = await self._report(added, rejected, remaining)
         for warning in filter(None, warnings):
             self._layout.toast(translate(warning), seconds=HINT_S)
         if pause and added and not rejected:
             ui.navigate.to(f"/downloads/{added[0]}" if len(added) == 1 else "/downloads")
+        return outcome
 
-    async def _add_hub_file(self, form: dict[str, Any]) -> None:
+    async def _add_hub_file(self, form: dict[str, Any]) -> AddResult:
         """Add the file on Hugging Face that the dialog has previewed, with its checked parts, and report the result."""
         client, request = self._layout.store.client, parse_group(form)
         wanted = set(form["folder"].get("wanted", []))
@@ -203,9 +219,9 @@ class AddDialog:
         tasks = [file.to_task(request.defaults) for file in files]
         results = (await client.submit_all(tasks, key=str(form.get("key", "")) or None)).results
         rejected = {file.url: item for file, item in zip(files, results, strict=True) if item.problem}
-        await self._report([item.id for item in results if item.id], rejected, form["text"])
+        return await self._report([item.id for item in results if item.id], rejected, form["text"])
 
-    async def _add_group(self, form: dict[str, Any]) -> None:
+    async def _add_group(self, form: dict[str, Any]) -> AddResult:
         """Add the form's folder, or its links under one name, as a single download, and report the result."""
         client, request = self._layout.store.client, self._group_request(form)
         if folder := form.get("folder"):
@@ -220,21 +236,17 @@ class AddDialog:
         result = await client.add_group(request)
         if result.task.is_out_of_reach and not result.new_keepers:
             row = {"text": result.task.name, "task": result.task.id, **_out_of_reach_fields()}
-            self._layout.send(
-                {"type": "add_result", "added": 0, "rejected": [row], "unlisted": 0, "text": form["text"]}
-            )
-            return
+            return AddResult(rejected=[row], text=form["text"])
         # If the link was tried as a single file before and has failed, the new folder replaces that failed download.
         if failed := form.get("failed_task"):
             # Ignore an error of the removal, because the folder has been added anyway.
             with suppress(AriaClusterError):
                 await client.bulk_action("remove", TaskFilter(ids=[str(failed)], status=["failed"]))
             ui.navigate.to(f"/downloads/{result.task.id}")
-        self._layout.send({"type": "add_result", "rejected": []})
         self._layout.toast(
             result_text(result, replace=request.replace),
             tone="ok",
-            undo=(lambda: client.remove(result.task.id)) if result.created else None,
+            undo=(lambda: self._undo([result.task.id])) if result.created else None,
         )
         if note := stored_note(result.changes):
             self._layout.toast(note, seconds=HINT_S)
@@ -246,6 +258,7 @@ class AddDialog:
             self._layout.toast(t("hf_cache.hint"), seconds=HINT_S)
         if problem := cache_problem(result.task):
             self._layout.toast(translate(problem), seconds=HINT_S)
+        return AddResult()
 
     async def _is_out_of_reach(self, task_id: str) -> bool:
         """Return whether an existing download is completed, but all copies of its files are offline."""
@@ -253,8 +266,8 @@ class AddDialog:
             return (await self._layout.store.client.task(task_id)).is_out_of_reach
         return False
 
-    async def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
-        """Tell the dialog which downloads were rejected, and show a toast about the added ones.
+    async def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> AddResult:
+        """Show a toast about the added downloads, and return the dialog's rows for the rejected ones.
 
         `added` has task ids, and `rejected` the node's answers by link or file name. The text `remaining` stays in the dialog.
         """
@@ -262,17 +275,19 @@ class AddDialog:
         for row in rows:
             if row["code"] == "duplicate" and row["task"] and await self._is_out_of_reach(row["task"]):
                 row |= _out_of_reach_fields()
-        unlisted = max(0, len(rejected) - len(rows))
-        message = {"added": len(added), "rejected": rows, "unlisted": unlisted, "text": remaining}
-        self._layout.send({"type": "add_result", **message})
-        if not added:
-            return
+        if added:
+            undo = (lambda: self._undo(added)) if len(added) <= MAX_UNDO else None
+            self._layout.toast(t("add.done", n=len(added)), tone="ok", undo=undo)
+        return AddResult(len(added), rows, max(0, len(rejected) - len(rows)), remaining)
 
-        async def undo() -> None:
-            await self._layout.store.client.bulk_action("remove", TaskFilter(ids=added))
-
-        can_undo = len(added) <= MAX_UNDO
-        self._layout.toast(t("add.done", n=len(added)), tone="ok", undo=undo if can_undo else None)
+    async def _undo(self, ids: list[str]) -> None:
+        """Remove the added downloads from the list again, and say if that leaves finished files behind."""
+        client, added = self._layout.store.client, TaskFilter(ids=ids)
+        _, files = await client.preview_action("delete", [added])
+        await client.bulk_action("remove", added)
+        if files.freed_on:
+            text = t("add.undone_files_stay", size=format_size(files.freed_bytes), nodes=files.freed_on)
+            self._layout.toast(text, seconds=HINT_S)
 
 
 async def add_hub_files(client: NodeClient, text: str, defaults: TaskCreate, hub: str) -> tuple[list[BatchItem], str]:
@@ -317,10 +332,6 @@ async def _find_hub_files(client: NodeClient, request: GroupCreate) -> list[Sing
 def _out_of_reach_fields() -> dict[str, str]:
     """Return the fields that mark a rejected link as a duplicate whose files can't be reached now."""
     return {"code": "out_of_reach", "reason": t("add.out_of_reach")}
-
-
-def _error_fields(error: AriaClusterError) -> dict[str, Any]:
-    return {"error": translate(error.message), "field": error.field, "code": error.code}
 
 
 def _login_problem(error: AriaClusterError) -> dict[str, str]:
@@ -384,8 +395,8 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
         "deliver_to": str(values.get("deliver_to", "")).strip() or None,
         "copies": values.get("copies") or None,
         "priority": str(values.get("priority", "")) or DEFAULT_PRIORITY,
-        "tags": parse_tags(str(values.get("tags", "")), "tags"),
-        "prefer_tags": parse_tags(str(values.get("prefer_tags", "")), "prefer_tags"),
+        "tags": read_tags(str(values.get("tags", "")), "tags"),
+        "prefer_tags": read_tags(str(values.get("prefer_tags", "")), "prefer_tags"),
         "headers": _lines(values.get("headers", "")),
         "checksum": str(values.get("checksum", "")).strip() or None,
         "not_before": values.get("not_before") or None,
@@ -393,7 +404,4 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
         "options": parse_limits(values, {}) | login | check | ({TRUSTED_HOSTS: ",".join(hosts)} if hosts else {}),
         "force": force,
     }
-    try:
-        return msgspec.convert(options, TaskCreate)
-    except msgspec.ValidationError as error:
-        raise InvalidInput("settings.invalid", reason=str(error)) from None
+    return convert(options, TaskCreate)

@@ -4,17 +4,17 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-import msgspec
-
 from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import refused_key_in
 from ariacluster.domain.documents.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, InvalidTransition, NotEnoughSpace
 from ariacluster.domain.task_spec import PRIORITIES
 from ariacluster.domain.task_validation import MAX_OPTION_CHARS
+from ariacluster.protocol.conversion import convert
 from ariacluster.protocol.groups import SyncRequest
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch
 from ariacluster.protocol.task_resources import LiveResource, ServerKey, TaskResource
+from ariacluster.protocol.text_values import read_tags
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
 from ariacluster_ui.actions.login_dialogs import ask_for_task
@@ -37,6 +37,7 @@ from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import HINT_S, Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, MAX_EXCLUDED_FILES
 from ariacluster_ui.presenters.groups import change_rows, interval_options, path_in_group, replace_action, result_text
+from ariacluster_ui.presenters.quantities import read_number
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, SEEDING_LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import file_list_warnings, skipped_rows
 
@@ -90,17 +91,14 @@ class TaskDialogs(TaskActions):
         elif action == "keep_here":
             holder = task.locations[0].node.name if task.locations else task.node_name
             done = t("task.done.keep_here", name=task.name, node=holder)
-            with self._layout.showing_errors():
-                await self._finish(keep_here(self._layout.store.client, task), done)
+            await self._finish(keep_here(self._layout.store.client, task), done)
         elif action == "download_first":
-            with self._layout.showing_errors():
-                editing = self._layout.store.client.edit(task.id, TaskPatch(first=True))
-                await self._finish(editing, t("task.done.download_first", name=task.name))
+            editing = self._layout.store.client.edit(task.id, TaskPatch(first=True))
+            await self._finish(editing, t("task.done.download_first", name=task.name))
         elif action == "accept_skipped":
             self.accept_skipped(task)
         elif action == "exclude_failed":
-            with self._layout.showing_errors():
-                await self.exclude_failed(task)
+            await self.exclude_failed(task)
         else:
             await self.run(action, OneTask(task))
 
@@ -265,7 +263,7 @@ class TaskDialogs(TaskActions):
         pinned = task.pinned_node_name or ""
         nodes = {name: name for name in sorted(names.values()) if name != pinned} | {task.node or "": pinned}
         is_torrent = task.info_hash or task.url.endswith(".torrent")
-        limits = LIMITS if is_torrent else [DOWNLOAD_LIMIT]
+        limits = list(LIMITS) if is_torrent else [DOWNLOAD_LIMIT]
         tags, tags_help = format_tags(task.tags), t("task.edit.tags_help")
         fields = [
             select_field("priority", t("task.priority"), task.priority, priorities),
@@ -273,7 +271,7 @@ class TaskDialogs(TaskActions):
             select_field("node", t("task.edit.node"), task.node or "", nodes | {"": t("add.any_node")}),
             text_field("dir", t("task.edit.dir"), task.dir, help=t("task.edit.dir_help")),
             text_field("max_attempts", t("task.edit.attempts"), str(task.max_attempts)),
-            *(_limit_field(name, task.options) for name in limits),
+            *(limit_field(name, limit_text(name, task.options)) for name in limits),
         ]
         if task.group:  # A group can't change its directory, because its files must stay together.
             fields = [field for field in fields if field["name"] != "dir"]
@@ -306,21 +304,25 @@ class TaskDialogs(TaskActions):
             t("task.seed.text", ratio=f"{ratio:.2f}"),
             action=t("save" if task.seeding else "task.do.start_seeding"),
             submit=submit,
-            fields=[_limit_field(name, shown) for name in SEEDING_LIMITS],
+            fields=[limit_field(name, limit_text(name, shown)) for name in SEEDING_LIMITS],
         )
 
     def edit_schedule(self, task: TaskResource) -> None:
         """Open the dialog that sets how often a group is synced with its source."""
 
-        async def submit(values: dict[str, Any]) -> None:
-            patch = TaskPatch(sync_every=parse_interval(values), sync_replaces=bool(values.get("sync_replaces")))
-            await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
-
         sync = task.group.sync if task.group else None
-        every = sync.every if sync else 0
+        every, replaces = (sync.every, sync.replaces) if sync else (0, False)
+
+        async def submit(values: dict[str, Any]) -> None:
+            shown = {"sync_every": every, "sync_replaces": replaces}
+            entered = {"sync_every": parse_interval(values), "sync_replaces": bool(values.get("sync_replaces"))}
+            if changes := dict(entered.items() - shown.items()):
+                editing = self._layout.store.client.edit(task.id, convert(changes, TaskPatch))
+                await self._finish(editing, t("task.done.edit", name=task.name))
+
         fields = [
             select_field("sync_every", t("sync.every"), str(every), interval_options(every)),
-            checkbox_field("sync_replaces", t("sync.replaces"), bool(sync and sync.replaces)),
+            checkbox_field("sync_replaces", t("sync.replaces"), replaces),
         ]
         open_dialog(t("folder.sync", name=task.name), t("sync.help"), action=t("save"), submit=submit, fields=fields)
 
@@ -338,9 +340,8 @@ class TaskDialogs(TaskActions):
     async def start_with_files(self, live: LiveResource, values: dict[str, Any]) -> None:
         """Start a torrent that is paused until the user has chosen its files. `values["files"]` has their numbers."""
         if (task := self._current_task()) is not None and task.file_choice:
-            with self._layout.showing_errors():
-                await self._select_files(task, live, values)
-                await self.run("resume", OneTask(task))
+            await self._select_files(task, live, values)
+            await self.run("resume", OneTask(task))
 
     async def _select_files(self, task: TaskResource, live: LiveResource, values: dict[str, Any]) -> None:
         """Store the chosen files of a torrent in its options. Raises `InvalidInput` if that choice is not possible."""
@@ -365,8 +366,9 @@ def _priorities() -> dict[str, str]:
     return {priority: t(f"priority.{priority}") for priority in PRIORITIES}
 
 
-def _limit_field(name: str, options: dict[str, str]) -> Field:
-    return text_field(name, t(f"option.{name}"), limit_text(name, options), help=t(f"option.{name}.help"))
+def limit_field(name: str, text: str = "") -> Field:
+    """Return the field for one of a download's `LIMITS`."""
+    return text_field(name, t(f"option.{name}"), text, help=t(f"option.{name}.help"), unit=LIMITS[name])
 
 
 def _node_field(layout: Layout, current: str | None = None) -> Field | None:
@@ -421,30 +423,30 @@ def edit_many(layout: Layout, number: int, run: Run) -> None:
         select_field("priority", t("task.priority"), "", priorities),
         text_field("dir", t("task.edit.dir"), help=t("task.edit.dir_help"), placeholder=t("tasks.edit.keep")),
         text_field("max_attempts", t("task.edit.attempts"), placeholder=t("tasks.edit.keep")),
-        _limit_field(DOWNLOAD_LIMIT, {}),
+        limit_field(DOWNLOAD_LIMIT),
     ]
     open_dialog(t("tasks.edit.title", n=number), action=t("save"), submit=submit, fields=fields)
 
 
 def format_tags(tags: dict[str, str]) -> str:
-    """Write tags as `gpu=yes, place=attic`, the form that `parse_tags` reads."""
+    """Write tags as `gpu=yes, place=attic`, the form that `read_tags` reads."""
     return ", ".join(f"{key}={value}" for key, value in sorted(tags.items()))
 
 
-def parse_tags(text: str, field: str) -> dict[str, str]:
-    """Parse tags such as `gpu=yes, place=attic`. Raises `InvalidInput` for the form field named `field`."""
-    tags = {}
-    for part in filter(None, (part.strip() for part in text.replace("\n", ",").split(","))):
-        key, equals, value = (half.strip() for half in part.partition("="))
-        if not key or not equals:
-            raise InvalidInput("tags.invalid", text=part, field=field)
-        tags[key] = value
-    return tags
+def changed_tags(values: dict[str, Any], before: dict[str, str]) -> dict[str, str | None]:
+    """Return the tags that the user has added or changed in a form's field `tags`, and None for each removed one."""
+    shown = format_tags(before)
+    entered = str(values.get("tags", shown))
+    if entered == shown:
+        return {}
+    tags = read_tags(entered, "tags")
+    # As on the command line, `vpn=` removes that tag.
+    return {key: tags.get(key) or None for key in before | tags if tags.get(key) != before.get(key)}
 
 
 def parse_interval(values: dict[str, Any]) -> int:
     """Return the seconds between two syncs that a form asks for; 0 for none."""
-    return _parse_number(str(values.get("sync_every", 0)), "sync_every")
+    return read_number(str(values.get("sync_every", 0)), "sync_every")
 
 
 def parse_changes(values: dict[str, Any], task: TaskResource) -> TaskPatch:
@@ -456,9 +458,8 @@ def parse_changes(values: dict[str, Any], task: TaskResource) -> TaskPatch:
     priority = str(values.get("priority", task.priority))
     if priority != task.priority:
         changes["priority"] = priority
-    tags = parse_tags(str(values.get("tags", format_tags(task.tags))), "tags")
-    if tags != task.tags:
-        changes["tags"] = dict.fromkeys(task.tags) | tags  # None removes the tags that are no longer listed.
+    if tags := changed_tags(values, task.tags):
+        changes["tags"] = tags
     node = str(values.get("node", task.node or "")).strip() or None
     if node != task.node:
         changes["node"] = node
@@ -469,26 +470,20 @@ def parse_changes(values: dict[str, Any], task: TaskResource) -> TaskPatch:
         changes["options"] = options
     attempts = str(values.get("max_attempts", task.max_attempts)).strip()
     if attempts != str(task.max_attempts):
-        changes["max_attempts"] = _parse_number(attempts, "max_attempts")
-    return msgspec.convert(changes, TaskPatch)
+        changes["max_attempts"] = read_number(attempts, "max_attempts")
+    return convert(changes, TaskPatch)
 
 
 def parse_common_changes(values: dict[str, Any]) -> TaskPatch:
     """Turn the filled fields of the dialog for many downloads into a patch. Raises `InvalidInput` with the wrong field."""
     texts = {name: str(value).strip() for name, value in values.items()}
     changes: dict[str, Any] = {name: texts[name] for name in ("priority", "dir") if texts.get(name)}
-    removed = (tag.partition("=")[0].strip() for tag in texts.get("untag", "").split(","))
-    tags = dict.fromkeys(filter(None, removed)) | parse_tags(texts.get("tags", ""), "tags")
+    removed = (tag.partition("=")[0].strip() for tag in texts.get("untag", "").replace(",", " ").split())
+    tags = dict.fromkeys(filter(None, removed)) | read_tags(texts.get("tags", ""), "tags")
     if tags:
         changes["tags"] = tags
     if options := parse_limits(values, {}):
         changes["options"] = options
     if attempts := texts.get("max_attempts"):
-        changes["max_attempts"] = _parse_number(attempts, "max_attempts")
-    return msgspec.convert(changes, TaskPatch)
-
-
-def _parse_number(text: str, field: str) -> int:
-    if not text.isdecimal():
-        raise InvalidInput("settings.number_invalid", text=text, field=field)
-    return int(text)
+        changes["max_attempts"] = read_number(attempts, "max_attempts")
+    return convert(changes, TaskPatch)

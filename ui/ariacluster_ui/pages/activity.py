@@ -22,17 +22,13 @@ def build(layout: Layout) -> None:
     """Build the activity page, which loads older entries when the user scrolls down."""
     layout.start_page(t("nav.activity"), HISTORY)
 
-    async def load_older(event: Any) -> None:
-        query = event.args
-        message = {"type": "older_events", "key": query.get("key"), "rows": [], "ended": True}
-        with layout.showing_errors():
-            entries = await layout.store.client.history(
-                node=str(query.get("node") or ""),
-                kinds=EVENT_FILTERS.get(str(query.get("show")), OUTCOMES),
-                limit=PAGE_SIZE,
-                before=query.get("before") if isinstance(query.get("before"), int) else None,
-            )
-            message |= {"rows": [event_row(entry) for entry in entries], "ended": len(entries) < PAGE_SIZE}
-        layout.send(message)
+    async def load_older(query: dict[str, Any]) -> dict[str, Any]:
+        entries = await layout.store.client.history(
+            node=str(query.get("node") or ""),
+            kinds=EVENT_FILTERS.get(str(query.get("show")), OUTCOMES),
+            limit=PAGE_SIZE,
+            before=query.get("before") if isinstance(query.get("before"), int) else None,
+        )
+        return {"rows": [event_row(entry) for entry in entries], "ended": len(entries) < PAGE_SIZE}
 
-    Activity(filters=EVENT_FILTERS).on("older", load_older)
+    Activity(filters=EVENT_FILTERS).on_query("older", load_older)

@@ -34,7 +34,7 @@ def build(layout: Layout) -> None:
     """Add the dashboard's cards to the tab, and connect their events."""
     layout.start_page(t("nav.dashboard"), NODE_STATS, FLOWS, FASTEST, HISTORY, speed=False, attention=False)
     add_newcomers(layout)
-    NeedsAttention().on("retry", lambda: _retry_all(layout))
+    NeedsAttention().on_action("retry", lambda _: _retry_all(layout))
     with ui.element("div").classes("ac-dashboard"):
         figures = KeyFigures(destination=None)
         ClusterMap()
@@ -43,18 +43,16 @@ def build(layout: Layout) -> None:
             FastestDownloads()
             LatestEvents()
         SpeedChart()
-    steps.on("add", lambda: layout.open_add_dialog())
-    steps.on("invite", NodeActions(layout).invite)
-    steps.on("phone", lambda event: open_phone_dialog(layout, str(event.args)))
-    Statistics().on("load", lambda: _send_statistics(layout))
+    steps.on_action("invite", NodeActions(layout).invite)
+    steps.on_action("phone", lambda url: open_phone_dialog(layout, url))
+    Statistics().on_query("load", lambda _: _send_statistics(layout))
 
-    async def load_destination() -> None:
-        with layout.showing_errors():
-            setup = await layout.store.client.client_setup()
-            names = [name for folder in setup.folders for name in folder.nodes]
-            steps.props["destination"] = figures.props["destination"] = {"nodes": names, "scattered": setup.scattered}
+    async def load_destination(_: object) -> None:
+        setup = await layout.store.client.client_setup()
+        names = [name for folder in setup.folders for name in folder.nodes]
+        steps.props["destination"] = figures.props["destination"] = {"nodes": names, "scattered": setup.scattered}
 
-    figures.on("load", load_destination)
+    figures.on_query("load", load_destination)
 
 
 async def _retry_all(layout: Layout) -> None:
@@ -63,5 +61,4 @@ async def _retry_all(layout: Layout) -> None:
 
 
 async def _send_statistics(layout: Layout) -> None:
-    with layout.showing_errors():
-        layout.send({"type": "statistics", "statistics": await layout.store.client.statistics()})
+    layout.send({"type": "statistics", "statistics": await layout.store.client.statistics()})

@@ -9,7 +9,7 @@ import msgspec
 from nicegui import ui
 
 from ariacluster_ui.actions.node_dialogs import NodeActions
-from ariacluster_ui.components import LatestEvents, NodeCards, NodeHeader, NodeTasks, SpeedChart
+from ariacluster_ui.components import EmptyState, LatestEvents, NodeCards, NodeHeader, NodeTasks, SpeedChart
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.live_updates import FLOWS, HISTORY, NODE_STATS
@@ -38,10 +38,14 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
     def one_node(ref: str) -> None:
         build_one(layout, ref)
 
+    async def open_removal(ref: str) -> None:
+        with layout.showing_errors():
+            await NodeActions(layout).remove(ref)
+
     def removal(ref: str) -> None:
         """Build a node's page with its removal dialog open. The banner about a lost majority links here."""
         build_one(layout, ref)
-        ui.timer(0, lambda: NodeActions(layout).remove(ref), once=True)
+        ui.timer(0, lambda: open_removal(ref), once=True)
 
     return {"/nodes": lambda: build_all(layout), "/nodes/{ref}": one_node, "/nodes/{ref}/remove": removal}
 
@@ -51,18 +55,21 @@ def build_all(layout: Layout) -> None:
     layout.start_page(t("nav.nodes"), NODE_STATS, FLOWS, speed=False)
     actions = NodeActions(layout)
     cards = NodeCards()
-    cards.on("action", actions.handle)
-    cards.on("invite", actions.invite)
-    cards.on("join", lambda _: layout.open_join_dialog())
+    cards.on_action("action", actions.handle)
+    cards.on_action("invite", actions.invite)
+    cards.on_action("join", lambda _: layout.open_join_dialog())
 
 
 def build_one(layout: Layout, ref: str) -> None:
     """Build the page of one node. `ref` is the node's id or name."""
     store = layout.store
     node = store.nodes.get(ref) or next((node for node in store.nodes.values() if node.name == ref), None)
+    if node is None and store.nodes:
+        _build_missing(layout, ref)
+        return
     name, node_id = (node.name, node.id) if node else (ref, ref)
     layout.start_page(name, NODE_STATS, FLOWS, HISTORY, back="/nodes", back_text=t("nav.nodes"))
-    NodeHeader(node=node_id).on("action", NodeActions(layout).handle)
+    NodeHeader(node=node_id).on_action("action", NodeActions(layout).handle)
     task_list = NodeTasks(node=node_id, name=name)
     with ui.element("div").classes("ac-columns"):
         SpeedChart(node=node_id)
@@ -85,3 +92,16 @@ def build_one(layout: Layout, ref: str) -> None:
             layout.tab.page_message = progress
 
     ui.timer(REFRESH_S, refresh)
+
+
+def _build_missing(layout: Layout, ref: str) -> None:
+    """Build the page of a node that is not in the cluster. Old history entries link to those that were removed."""
+    removed = layout.store.status.cluster.removed if layout.store.status else []
+    node = next((node for node in reversed(removed) if ref in (node.id, node.name)), None)
+    layout.start_page(node.name if node else t("node.not_found"), HISTORY, back="/nodes", back_text=t("nav.nodes"))
+    heading = t("node.removed", node=node.name) if node else t("node.not_found")
+    text = t("node.removed_text" if node else "node.not_found_text")
+    with ui.element("div").classes("ac-card"):
+        EmptyState(icon="server", heading=heading, text=text, action=t("nodes.back"), to="/nodes")
+    if node:
+        LatestEvents(node=node.id)

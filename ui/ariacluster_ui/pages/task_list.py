@@ -115,12 +115,11 @@ class TasksPage:
             defaultSorts=DEFAULT_SORTS,
             pageSize=PAGE_SIZE,
         )
-        self._list.on("view", self._change_view)
-        self._list.on("action", self._run_action)
+        self._list.on_query("view", self._change_view)
+        self._list.on_action("action", lambda event: actions.handle(event, self._query))
         ui.timer(REFRESH_S, self._refresh_if_changed)
 
-    async def _change_view(self, event: Any) -> None:
-        view = dict(event.args)
+    async def _change_view(self, view: dict[str, Any]) -> None:
         number = view.get("number")
         self._view_number = number if isinstance(number, int) else 0
         self._query = list_query(view)
@@ -178,10 +177,3 @@ class TasksPage:
 
     def _rows(self) -> dict[str, dict[str, Any]]:
         return {task.id: list_row(task) for task in self._tasks.current().values()}
-
-    async def _run_action(self, event: Any) -> None:
-        """Run an action of the list, and then send `action_done`. Until then, the browser shows the result that it expects."""
-        try:
-            await self._actions.handle(dict(event.args), self._query)
-        finally:
-            self._layout.send({"type": "action_done", "request": event.args.get("request")})

@@ -67,12 +67,12 @@ class TaskPage:
         self._dialogs = TaskDialogs(layout, lambda: self._task, on_change=self._show_change)
         self._group_files = GroupFiles(layout)
         self._detail = TaskDetail(icons={name: action.icon for name, action in ACTIONS.items()})
-        self._detail.on("ready", self._send_all)
-        self._detail.on("action", self._run_action)
-        self._detail.on("find", self._find_files)
-        self._detail.on("files", self._change_file_view)
-        self._detail.on("choose", lambda: self._dialogs.choose_files(self._live))
-        self._detail.on("start", lambda event: self._dialogs.start_with_files(self._live, event.args))
+        self._detail.on_query("ready", lambda _: self._send_all())
+        self._detail.on_query("find", self._find_files)
+        self._detail.on_query("files", self._change_file_view)
+        self._detail.on_action("action", self._run_action)
+        self._detail.on_action("choose", lambda _: self._dialogs.choose_files(self._live))
+        self._detail.on_action("start", lambda values: self._dialogs.start_with_files(self._live, values))
         self._placeholder = ui.element("div")
         ui.timer(0, self._load, once=True)
         ui.timer(REFRESH_S, self._refresh)
@@ -104,16 +104,16 @@ class TaskPage:
         self._tasks.replace([task])
         return task
 
-    async def _run_action(self, event: Any) -> None:
-        action, node = str(event.args.get("action")), str(event.args.get("node", ""))
-        await self._dialogs.handle(action, file=int(event.args.get("file", 0)), node=node)
+    async def _run_action(self, event: dict[str, Any]) -> None:
+        action, node = str(event.get("action")), str(event.get("node", ""))
+        await self._dialogs.handle(action, file=int(event.get("file", 0)), node=node)
 
-    async def _change_file_view(self, event: Any) -> None:
+    async def _change_file_view(self, event: dict[str, Any]) -> None:
         if (task := self._task) is not None:
-            await self._group_files.show(task, dict(event.args))
+            await self._group_files.show(task, event)
 
-    def _find_files(self, event: Any) -> None:
-        self._search = str(event.args.get("text"))
+    def _find_files(self, event: dict[str, Any]) -> None:
+        self._search = str(event.get("text"))
         self._layout.send({"type": "task_live", "row": live_row(self._live, self._published, self._search)})
 
     async def _show_change(self) -> None:

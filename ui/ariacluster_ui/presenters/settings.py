@@ -1,17 +1,20 @@
 """The cluster settings as text for a form, and back."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
-
-import msgspec
 
 from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
+from ariacluster.protocol.conversion import convert
 from ariacluster.protocol.requests import SettingsPatch
+from ariacluster_ui.presenters.quantities import READERS, format_speed, read_number, read_quantity
 
 STRATEGIES = [strategy.value for strategy in Strategy]
 DEFAULTS = ClusterSettings()
+
+UNITS = {name: setting.kind for name, setting in SETTINGS.items() if setting.kind in READERS} | {"data_cap": "data_cap"}
+"""The kind of unit of each setting that has one."""
 
 
 def form_values(settings: ClusterSettings) -> dict[str, Any]:
@@ -32,7 +35,7 @@ def _to_text(name: str, value: Any) -> Any:
     if value is None or (value == 0 and getattr(DEFAULTS, name) == 0):
         return ""
     if kind == "speed":
-        return f"{units.exact_size(value)}/s"
+        return format_speed(value)
     if kind == "size":
         return units.exact_size(value)
     if kind == "duration":
@@ -50,14 +53,26 @@ def parse_form(values: Mapping[str, Any], before: ClusterSettings) -> SettingsPa
             changes[name] = value
         elif name in SETTINGS:
             text = str(value).strip()
-            changes[name] = PARSERS[SETTINGS[name].kind](name, text) if text else None
-    try:
-        return msgspec.convert(changes, SettingsPatch)
-    except msgspec.ValidationError as error:
-        reason, _, field = str(error).partition(" - at `$.")
-        raise InvalidInput(
-            "settings.invalid", reason=reason.replace("`", ""), field=field.rstrip("`") or None
-        ) from None
+            changes[name] = _parse_text(name, text) if text else None
+    return convert(changes, SettingsPatch)
+
+
+def _parse_text(name: str, text: str) -> Any:
+    """Return the value for the setting `name` that a field's text stands for."""
+    kind = SETTINGS[name].kind
+    if name not in UNITS:
+        return read_number(text, name) if kind == "number" else text
+    quantity = read_quantity(UNITS[name], text, name)
+    return text if kind == "text" else quantity
+
+
+def changed_elsewhere(names: Iterable[str], shown: ClusterSettings, current: ClusterSettings) -> list[str]:
+    """Return those of these settings that differ from what the form has `shown`.
+
+    A patch of `origin_limits` leaves the limits of other servers alone, so that setting doesn't count.
+    """
+    before, now = form_values(shown), form_values(current)
+    return [name for name in names if name != "origin_limits" and before.get(name) != now.get(name)]
 
 
 def _parse_limits(pairs: Any, before: Mapping[str, int]) -> dict[str, int | None]:
@@ -72,39 +87,5 @@ def _parse_limits(pairs: Any, before: Mapping[str, int]) -> dict[str, int | None
             continue
         if not server:
             raise InvalidInput("settings.server_missing", field="origin_limits")
-        limits[server] = _parse_number("origin_limits", limit)
+        limits[server] = read_number(limit, "origin_limits")
     return limits
-
-
-def _parse_number(field: str, text: str) -> int:
-    if not text.isdecimal() or len(text) > 9:
-        raise InvalidInput("settings.number_invalid", text=text, field=field)
-    return int(text)
-
-
-def _parse_size(field: str, text: str) -> int:
-    if (size := units.parse_size(text)) is None:
-        raise InvalidInput("settings.size_invalid", text=text, field=field)
-    return size
-
-
-def _parse_speed(field: str, text: str) -> int:
-    if (speed := units.parse_size(text)) is None:
-        raise InvalidInput("limits.speed_invalid", text=text, field=field)
-    return speed
-
-
-def _parse_duration(field: str, text: str) -> float:
-    if (seconds := units.parse_duration(text)) is None:
-        raise InvalidInput("settings.duration_invalid", text=text, field=field)
-    return seconds
-
-
-PARSERS: dict[str, Callable[[str, str], Any]] = {
-    "text": lambda _, text: text,
-    "number": _parse_number,
-    "size": _parse_size,
-    "speed": _parse_speed,
-    "duration": _parse_duration,
-}
-"""The function that parses a field's text, by the kind of setting. Each takes the field's name and its text."""

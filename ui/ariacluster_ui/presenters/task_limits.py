@@ -6,12 +6,15 @@ from typing import Any
 
 from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
-from ariacluster_ui.presenters.settings import PARSERS
+from ariacluster_ui.presenters.quantities import format_speed, read_quantity
 
 DOWNLOAD_LIMIT = "max-download-limit"
 SEEDING_LIMITS = ("seed-ratio", "seed-time")
-LIMITS = (DOWNLOAD_LIMIT, "max-upload-limit", *SEEDING_LIMITS)
-"""The aria2 options that forms offer as limits. All but the first apply only to torrents. `option.NAME` is the label."""
+LIMITS = {DOWNLOAD_LIMIT: "speed", "max-upload-limit": "speed", "seed-ratio": "", "seed-time": "duration"}
+"""The aria2 options that forms offer as limits, each with its kind of unit. All but the first apply only to torrents.
+
+`option.NAME` is the label.
+"""
 
 _NUMBER = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")
 
@@ -27,7 +30,7 @@ def limit_text(name: str, options: Mapping[str, str]) -> str:
     if name.endswith("-limit"):
         speed = units.parse_size(value if value.isdecimal() else f"{value}iB")
         if speed:
-            return f"{units.exact_size(speed)}/s"
+            return format_speed(speed)
     return value
 
 
@@ -45,9 +48,9 @@ def parse_limits(values: Mapping[str, Any], before: Mapping[str, str]) -> dict[s
 def _parse(name: str, text: str) -> str:
     """Turn the text of a limit's field into the value of its aria2 option. This is the inverse of `limit_text`."""
     if name == "seed-time":
-        return f"{PARSERS['duration'](name, text) / 60:.2f}"
+        return f"{read_quantity('duration', text, name) / 60:.2f}"
     if name != "seed-ratio":
-        return str(PARSERS["speed"](name, text))
+        return str(read_quantity("speed", text, name))
     if not _NUMBER.fullmatch(ratio := text.replace(",", ".")):
         raise InvalidInput("option.ratio_invalid", text=text, field=name)
     return ratio

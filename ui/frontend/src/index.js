@@ -10,5 +10,6 @@ export { default as NodeChip } from "@/nodes/NodeChip.vue";
 export { COLORS, absenceOf, clusterTone, isMissing, nodeColor, nodeName } from "@/nodes/node_chip.js";
 export { preference } from "@/browser/preferences.js";
 export { sparkline } from "@/controls/sparkline.js";
-export { dismissToast, loadSnapshot, logOut, onMessage, showToast, state } from "@/state.js";
+export { dismissToast, loadSnapshot, onMessage, openAddDialog, showToast, state } from "@/state.js";
+export { logOut } from "@/log_out.js";
 export { setTheme } from "@/browser/theme.js";

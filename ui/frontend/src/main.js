@@ -4,10 +4,11 @@ import { setTheme } from "@/browser/theme.js";
 import * as components from "@/components.js";
 import * as format from "@/format.js";
 import { push, receive } from "@/frame_rate.js";
+import { abandon, request } from "@/requests.js";
 import { loadSnapshot, showToast, state, watchSocket } from "@/state.js";
 
 // Python calls these functions, and ariacluster_ui/vue_component.js draws these components.
-window.ariacluster = { components, format, push, receive, showToast, state };
+window.ariacluster = { abandon, components, format, push, receive, request, showToast, state };
 setTheme();
 loadSnapshot();
 watchSocket();

@@ -1,7 +1,6 @@
 // The state of the cluster, shared by all components, and the messages that change it (ariacluster_ui/live_updates.py).
 import { markRaw, reactive, toRaw } from "vue";
 import { url } from "@/browser/url.js";
-import { t } from "@/i18n.js";
 
 const SPEED_POINTS = 300; // The speed charts have one point per second, for five minutes.
 const MAX_HISTORY = 200;
@@ -35,7 +34,10 @@ export const state = reactive({
   phone: false,
   reducedMotion: matchMedia("(prefers-reduced-motion: reduce)").matches,
   toasts: [],
-  unsavedSettings: null, // the unsaved edits in the settings form, by the name of the setting; or null
+  modals: [], // the open Modal components, the topmost last
+  actionsUnderWay: 0,
+  isLoggingOut: false,
+  unsavedSettings: null, // the `changes` in the settings form and the values they are `basedOn`, by setting; or null
 });
 
 // -- messages
@@ -71,6 +73,7 @@ const handlers = {
     state.fastest = [...kept, ...message.rows.filter((row) => !keptIds.has(row.id))];
     updateTaskSpeeds();
   },
+  dismiss_toast: ({ id }) => dismissToast(id),
   ticket(message) {
     state.ticket = message.ticket;
   },
@@ -91,6 +94,8 @@ export function onMessage(type, handler) {
 
 // Pass a message from the server to the handler for its type, if there is one.
 export const receive = (message) => handlers[message.type]?.(message);
+
+export const openAddDialog = () => receive({ type: "open_add_dialog" });
 
 // Apply a push, which has the changes of the last second. A gap in the numbers means that pushes were lost, so the
 // whole state is loaded again.
@@ -239,35 +244,17 @@ export function watchSocket() {
 
 // -- login
 
-let isLoggingOut = false;
-
 // Reload the page if the response says that the login has ended.
 // The server then shows the login page, which leads back here.
 function reloadIfLoggedOut(response) {
   // The socket closes before `logOut` has its answer. A reload would lose that answer, which deletes the cookie.
-  if (response.status === 401 && !isLoggingOut) location.reload();
+  if (response.status === 401 && !state.isLoggingOut) location.reload();
 }
 
 // Ask the server over HTTP whether the login has ended, because a WebSocket doesn't tell why it was closed or refused.
 function checkLogin(reason) {
   if (unloading && !(reason instanceof Error)) return; // The browser closes the socket when the user leaves.
   fetch(url("/ui/state"), { cache: "no-store" }).then(reloadIfLoggedOut, () => {});
-}
-
-export async function logOut() {
-  isLoggingOut = true;
-  const response = await fetch(url("/logout"), { method: "POST" }).catch(() => null);
-  if (!response?.ok) {
-    isLoggingOut = false;
-    showToast({ text: t("account.logout_failed"), tone: "error" });
-    return;
-  }
-  try {
-    // The login page shows this warning.
-    if (response.status !== 204) sessionStorage.setItem("ac-logout-warning", (await response.json()).warning);
-  } finally {
-    location.reload();
-  }
 }
 
 // -- toasts

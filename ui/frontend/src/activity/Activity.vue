@@ -1,7 +1,7 @@
 <script>
 // The history of the cluster by day: new events appear at the top, older ones are loaded when the user scrolls down.
 // The filter is in the URL (`show`, `node`).
-import { Icon, format, onMessage, queryParams, setQuery, state, t, url } from "@/index.js";
+import { Icon, format, queryParams, setQuery, state, t, url } from "@/index.js";
 import { foldEvents } from "@/activity/outcomes.js";
 import EventText from "@/activity/EventText.vue";
 
@@ -32,7 +32,7 @@ export default {
       }
       return days.map((day) => ({ ...day, rows: foldEvents(day.rows) }));
     },
-    // Identifies the current filter. The server repeats it in its answer, so that an outdated answer is noticed.
+    // Identifies the current filter, so that an outdated answer is noticed.
     key() {
       return `${this.show}|${this.node}`;
     },
@@ -44,9 +44,6 @@ export default {
       this.loadOlder();
     },
   },
-  created() {
-    this.unsubscribe = onMessage("older_events", this.addOlder);
-  },
   mounted() {
     this.loadOlder();
     this.$el.querySelector('[aria-pressed="true"]')?.scrollIntoView({ block: "nearest", inline: "center" });
@@ -56,7 +53,6 @@ export default {
     this.observer.observe(this.$refs.end);
   },
   unmounted() {
-    this.unsubscribe();
     this.observer.disconnect();
   },
   methods: {
@@ -70,16 +66,21 @@ export default {
     loadOlder() {
       if (this.loading || this.ended) return;
       this.loading = true;
-      this.$emit("older", { show: this.show, node: this.node, before: this.older.at(-1)?.seq ?? null, key: this.key });
+      const { show, node, key } = this;
+      const query = { show, node, before: this.older.at(-1)?.seq ?? null };
+      this.$emit("older", query, null, ({ result }) => this.addOlder(key, result));
     },
-    addOlder(message) {
+    // Add the answer for the filter with this `key`. It is null after an error.
+    addOlder(key, answer) {
       this.loading = false;
-      if (message.key !== this.key) {
+      if (key !== this.key) {
         this.loadOlder(); // The filter has changed since the request.
         return;
       }
-      this.older = [...this.older, ...message.rows];
-      this.ended = message.ended;
+      if (!answer) return;
+      this.older = [...this.older, ...answer.rows];
+      this.ended = answer.ended;
+      if (!this.$refs.end) return; // The user has left the page.
       // The new rows may all be repeats, which add no height. Observing the list's end again makes the observer report
       // once more if it is still in view, which loads further rows.
       this.observer.unobserve(this.$refs.end);

@@ -1,4 +1,4 @@
-// Shorten the history to one line for each outcome. Repeated entries become one line with a count, and the earlier
+// Shorten the history to one line for each outcome. Neighbors that repeat become one line with a count, and the earlier
 // steps of a download, such as "added" or "retried", are hidden once it has a result.
 import { nodeName } from "@/index.js";
 
@@ -40,20 +40,20 @@ function foldTakeovers(rows) {
 
 // Merge history rows, the newest first, into lines. Each line is the newest of its rows, and `times` is their number.
 export function foldEvents(rows) {
-  const lines = new Map(); // by the result of `identityOf`
+  const lines = [];
   const latest = new Map(); // the newest line with a result or a failed attempt, by task id
   for (const row of foldTakeovers(rows)) {
-    const identity = identityOf(row);
     const later = latest.get(row.task);
-    if (lines.has(identity)) {
-      lines.get(identity).times += 1;
+    // The attempts of a download belong together, even if those of other downloads lie between them.
+    const previous = ATTEMPTS.has(row.kind) && later ? later : lines.at(-1);
+    if (previous && identityOf(previous) === identityOf(row)) {
+      previous.times += 1;
     } else if (later && STEPS.has(row.kind)) {
       later.client ||= row.client;
     } else {
-      const line = { ...row, times: 1 };
-      lines.set(identity, line);
-      if (row.task && !later && (RESULTS.has(row.kind) || ATTEMPTS.has(row.kind))) latest.set(row.task, line);
+      lines.push({ ...row, times: 1 });
+      if (row.task && !later && (RESULTS.has(row.kind) || ATTEMPTS.has(row.kind))) latest.set(row.task, lines.at(-1));
     }
   }
-  return [...lines.values()];
+  return lines;
 }

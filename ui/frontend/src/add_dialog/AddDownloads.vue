@@ -2,11 +2,16 @@
 // The dialog for new downloads.
 // Links are checked while the user types; torrent and Metalink files are uploaded at once.
 // It opens when the user pastes or drops links or files anywhere on a page.
-import { Icon, format, nodeName, onMessage, queryParams, setQuery, state, t, url } from "@/index.js";
+import { Icon, format, nodeName, onMessage, queryParams, setQuery, showToast, state, t, url } from "@/index.js";
 import { targetName } from "@/controls/save_to.js";
 import FolderPreview from "@/add_dialog/FolderPreview.vue";
 import MoreOptions from "@/add_dialog/MoreOptions.vue";
+import { formMixin } from "@/controls/form.js";
+import FieldNote from "@/controls/FieldNote.vue";
 import FileChoice from "@/controls/FileChoice.vue";
+import FormError from "@/controls/FormError.vue";
+import Modal from "@/controls/Modal.vue";
+import { abandon } from "@/requests.js";
 import SaveTo from "@/controls/SaveTo.vue";
 
 const LINK = /(?:^|[^a-z0-9])(?:(?:https?|s?ftp|hf|s3):\/\/|magnet:[?%]|(?:huggingface|hf)\.co\/)/i;
@@ -37,13 +42,13 @@ const DEFAULTS = {
   choose_files: false,
   check_existing: false,
 };
-const ALWAYS_VISIBLE = [null, undefined, "text", "deliver_to", "dir"]; // the fields outside "More options"
+const ALWAYS_VISIBLE = ["text", "deliver_to", "dir"]; // the fields outside "More options"
 // The label of the submit button, by the status of the folder's preview.
 const FOLDER_LABELS = { unlisted: "folder.list", known: "task.do.sync" };
 const DRAG_EVENTS = ["dragenter", "dragover", "dragleave", "drop"];
 
 const isField = (element) => element?.closest?.("input, textarea, select, [contenteditable]");
-// Return a new idempotency key. A repeated click sends the same key, so the node adds nothing twice.
+// Return a new idempotency key. If the answer is lost, the next try has the same key, so nothing is added twice.
 const newKey = () =>
   Array.from(crypto.getRandomValues(new Uint8Array(12)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 // Whether the user has unchecked some files of an uploaded torrent.
@@ -55,9 +60,10 @@ const joinLines = (...texts) =>
     .join("\n");
 
 export default {
-  components: { FileChoice, FolderPreview, Icon, MoreOptions, SaveTo },
-  props: { limits: Array },
-  emits: ["check", "preview", "login", "submit"],
+  mixins: [formMixin],
+  components: { FieldNote, FileChoice, FolderPreview, FormError, Icon, Modal, MoreOptions, SaveTo },
+  props: { limits: Object },
+  emits: ["check", "checkFirst", "preview", "login", "submit"],
   data: () => ({
     shown: false,
     dragging: false,
@@ -73,11 +79,7 @@ export default {
     // Whether the user has typed, pasted or dropped the text. Only then is a folder listed without a click: any web
     // page can open `/?add=LINK`, which must not make the node request that link.
     entered: false,
-    lacksSpace: false,
     request: 0, // counts the changes of the text, so that an outdated check is recognized
-    busy: false,
-    error: "",
-    field: null,
     added: 0,
     rejected: [],
     unlisted: 0,
@@ -90,7 +92,6 @@ export default {
     const subscriptions = [
       onMessage("open_add_dialog", ({ folder }) => (folder ? this.openFolder(folder) : this.open())),
       onMessage("links_checked", this.showCheck),
-      onMessage("add_result", this.showResult),
     ];
     this.unsubscribe = () => subscriptions.forEach((stop) => stop());
   },
@@ -110,6 +111,8 @@ export default {
     for (const name of DRAG_EVENTS) removeEventListener(name, this.onDrag);
   },
   computed: {
+    busy: ({ submission }) => submission.busy,
+    lacksSpace: ({ submission }) => submission.error?.code === "not_enough_space",
     uploads() {
       return this.files.filter((file) => file.token);
     },
@@ -150,14 +153,12 @@ export default {
     linksTorrent: ({ text, isGroup }) => !isGroup && /magnet:|torrent/i.test(text),
     // Which optional fields under "More options" are useful for these downloads, by name.
     offered() {
-      const nodes = Object.values(state.nodes);
       const isTorrent = this.linksTorrent || this.uploads.some((file) => file.kind === "torrent");
       return {
         name: this.offersName,
         out: this.offersFileName,
         checksum: this.offersFileName,
-        nodes: nodes.length > 1,
-        tags: this.defaults?.has_rules || nodes.some((node) => node.tags.length),
+        nodes: Object.keys(state.nodes).length > 1,
         seeding: isTorrent,
         login: !this.isFolder, // The preview of a folder asks for a login if it needs one.
         trusted_hosts: !!(this.values.headers || this.values.user) || /:\/\/[^/\s]*@/.test(this.text),
@@ -178,6 +179,9 @@ export default {
     },
   },
   watch: {
+    "submission.error"(error) {
+      if (error?.field && !ALWAYS_VISIBLE.includes(error.field)) this.moreOptions = true;
+    },
     text() {
       this.request += 1;
       if (this.lacksSpace) this.clearResult();
@@ -195,18 +199,18 @@ export default {
   methods: {
     t,
     url,
-    async open(text = "") {
+    // Open the dialog, with the draft from before a reload unless the user brings a new `text` or `files`.
+    async open(text = "", files = []) {
       if (!this.shown) {
-        this.loadDraft();
-        this.previousFocus = document.activeElement;
+        if (!text && !files.length) this.loadDraft();
         this.shown = true;
         await this.$nextTick();
         this.folderOptions = this.$refs.folderOptions;
-        this.$refs.dialog.showModal();
         this.$refs.text.focus();
       }
       if (text) this.text = joinLines(this.text, text);
       this.checkText(); // The answer also says where the settings save downloads.
+      await this.addFiles(files);
     },
     async openFolder({ url: link, task, values }) {
       await this.open();
@@ -217,26 +221,18 @@ export default {
       this.checkText();
     },
     close() {
-      this.pendingSubmit = null;
+      abandon(this.submission);
       this.shown = false;
       this.folderOptions = null;
       this.clearResult();
-      this.previousFocus?.focus?.();
-    },
-    closeIfOutside(event) {
-      if (event.target === this.$refs.dialog && !this.text && !this.files.length) this.close();
+      this.reset();
     },
     checkText() {
       if (this.shown) this.$emit("check", { request: this.request, text: this.text });
     },
-    async showCheck(message) {
+    showCheck(message) {
       this.defaults = message.defaults;
-      if (message.request !== this.request) return;
-      this.check = message;
-      await this.$nextTick();
-      const pending = this.pendingSubmit;
-      this.pendingSubmit = null;
-      if (pending?.request === this.request) this.submit(pending.force);
+      if (message.request === this.request) this.check = message;
     },
     // -- the draft survives a reload, except for the login, and for headers, which may contain one
     saveDraft() {
@@ -251,13 +247,11 @@ export default {
       }
     },
     loadDraft() {
-      if (this.text) return;
       try {
         const draft = JSON.parse(localStorage.getItem(DRAFT_KEY) || "null");
         if (!draft) return;
         this.text = draft.text || "";
-        const { user, password, headers } = this.values;
-        this.values = { ...DEFAULTS, ...draft.values, user, password, headers };
+        this.values = { ...DEFAULTS, ...draft.values };
         const isChanged = (name) => (this.values[name] ?? "") !== (DEFAULTS[name] ?? "");
         this.moreOptions ||= Object.keys(this.values).some((name) => !ALWAYS_VISIBLE.includes(name) && isChanged(name));
       } catch {
@@ -269,6 +263,7 @@ export default {
       this.files = [];
       this.check = null;
       this.declared = null;
+      this.entered = false;
       this.values = { ...DEFAULTS };
       this.moreOptions = false;
       this.key = newKey();
@@ -278,8 +273,8 @@ export default {
     onPaste(event) {
       const files = [...(event.clipboardData?.files || [])];
       const text = event.clipboardData?.getData("text/plain") || "";
-      const isOnPage = !this.shown && !isField(event.target) && !document.querySelector("dialog[open]");
-      if (files.length) this.open().then(() => this.addFiles(files));
+      const isOnPage = !isField(event.target) && !state.modals.length;
+      if (files.length) this.open("", files);
       else if (isOnPage && LINK.test(text)) this.open(text);
       else return;
       this.entered = true;
@@ -296,7 +291,7 @@ export default {
       this.entered = true;
       const files = [...event.dataTransfer.files];
       const text = event.dataTransfer.getData("text/uri-list") || event.dataTransfer.getData("text/plain");
-      if (files.length) this.open().then(() => this.addFiles(files));
+      if (files.length) this.open("", files);
       else if (LINK.test(text)) this.open(text);
     },
     selectFiles(event) {
@@ -341,12 +336,17 @@ export default {
     // -- submit and result
     submit(force = false) {
       if (this.busy) return;
-      if (this.text && this.check?.request !== this.request) {
-        // Wait for the server's check of the text, because only that tells whether the link may be a folder.
-        this.pendingSubmit = { request: this.request, force };
-        this.checkText();
-      } else if (this.isFolder && this.folderStatus === "unlisted") this.$refs.folder.list();
+      if (this.text && this.check?.request !== this.request) this.submitAfterCheck(force);
+      else if (this.isFolder && this.folderStatus === "unlisted") this.$refs.folder.list();
       else if (!this.isFolder || this.canSubmit) this.send(force);
+    },
+    // Only the server's check of the text tells whether the link may be a folder.
+    submitAfterCheck(force) {
+      const { request, text } = this;
+      this.$emit("checkFirst", { request, text }, this.submission, async ({ error }) => {
+        await this.$nextTick();
+        if (!error && request === this.request) this.submit(force);
+      });
     },
     // Add a download again whose existing files are on an offline node. If the chosen target is offline too, save it on
     // this node, so that it doesn't have to wait.
@@ -357,14 +357,13 @@ export default {
       this.send(this.isHubFile || !this.isGroup);
     },
     send(force) {
-      this.busy = true;
       this.clearResult();
       const values = { ...this.values };
       for (const name of ["name", "out", "checksum"]) if (!this.offered[name]) values[name] = "";
       if (!this.offered.login) values.user = values.password = "";
       if (values.not_before) values.not_before = new Date(values.not_before).toISOString();
       if (force) this.key = newKey();
-      this.$emit("submit", {
+      const form = {
         text: this.text,
         files: this.uploads.map((file) => file.token),
         selections: Object.fromEntries(this.uploads.filter(isPartial).map((file) => [file.token, file.wanted])),
@@ -373,43 +372,31 @@ export default {
         values,
         force,
         key: this.key,
-      });
+      };
+      this.$emit("submit", form, this.submission, (answer) => this.showAnswer(form.key, answer));
     },
     clearResult() {
-      this.error = "";
-      this.field = null;
-      this.lacksSpace = false;
+      this.submission.error = null;
       this.rejected = [];
     },
-    showResult(message) {
-      this.busy = false;
-      if (message.error) {
-        this.error = message.error;
-        this.field = message.field;
-        this.lacksSpace = message.code === "not_enough_space";
-        this.key = newKey();
-        this.focusField();
-      } else if (!message.rejected.length) {
-        this.reset();
-        this.close();
-      } else {
-        // Rejected links stay in the dialog, so that the user can correct them.
-        const names = new Set(message.rejected.map((row) => row.text));
-        this.key = newKey();
-        this.text = message.text;
-        this.files = this.files.filter((file) => !file.token || names.has(file.name));
-        this.added = message.added;
-        this.rejected = message.rejected;
-        this.unlisted = message.unlisted;
-        this.$nextTick(() => this.$refs.rejected?.scrollIntoView({ block: "nearest" }));
-      }
+    // Show the answer to the form with this `key`.
+    showAnswer(key, { result, error }) {
+      const rejectedCount = result ? result.rejected.length + result.unlisted : 0;
+      if (key !== this.key) {
+        // The user has closed the dialog meanwhile.
+        const text = rejectedCount && `${t("add.rejected", { n: rejectedCount })}: ${result.rejected[0].reason}`;
+        if (text) showToast({ text, tone: "error" });
+      } else if (error) {
+        if (error.code) this.key = newKey(); // An error without a code is a lost connection.
+      } else if (rejectedCount) this.showRejected(result);
+      else this.close();
     },
-    async focusField() {
-      if (!ALWAYS_VISIBLE.includes(this.field)) this.moreOptions = true;
-      await this.$nextTick();
-      const field = this.$refs.dialog?.querySelector(`[name="${CSS.escape(this.field || "")}"]`);
-      field?.scrollIntoView({ block: "center" });
-      field?.focus({ preventScroll: true });
+    // Rejected links stay in the dialog, so that the user can correct them.
+    showRejected({ text, added, rejected, unlisted }) {
+      const names = new Set(rejected.map((row) => row.text));
+      this.files = this.files.filter((file) => !file.token || names.has(file.name));
+      Object.assign(this, { key: newKey(), text, added, rejected, unlisted });
+      this.$nextTick(() => this.$refs.rejected?.scrollIntoView({ block: "nearest" }));
     },
     onKey(event) {
       if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
@@ -429,211 +416,189 @@ export default {
         <b>{{ t("add.drop") }}</b>
       </div>
     </div>
-    <dialog
+    <Modal
       v-if="shown"
-      ref="dialog"
-      class="ac-dialog ac-add-dialog"
-      :aria-label="t('add.title')"
-      @cancel.prevent="close"
-      @pointerdown="closeIfOutside"
+      class="ac-add-dialog"
+      :heading="t('add.title')"
+      :precious="!!text || files.length > 0"
+      @close="close"
+      @submit="submit()"
       @keydown="onKey"
     >
-      <form method="dialog" @submit.prevent="submit()">
-        <header>
-          <h2>{{ t("add.title") }}</h2>
-          <button type="button" class="ac-icon-button" :aria-label="t('close')" @click="close">
-            <Icon name="x" />
-          </button>
-        </header>
-        <div class="ac-dialog-body">
+      <div class="ac-dialog-body">
+        <label class="ac-field">
+          <span>{{ t("add.links") }}</span>
+          <textarea
+            ref="text"
+            v-model="text"
+            name="text"
+            :rows="isFolder ? 2 : 4"
+            @input="entered = true"
+            class="ac-mono"
+            spellcheck="false"
+            autocomplete="off"
+            autocapitalize="off"
+            :placeholder="t('add.placeholder')"
+            aria-describedby="ac-add-count"
+          ></textarea>
+          <FieldNote name="text" />
+        </label>
+        <div v-show="!isFolder" id="ac-add-count" class="ac-add-count" aria-live="polite">
+          <template v-if="check && text.trim()">
+            <span v-if="check.links" class="ac-pill ac-tone-ok">{{ t("add.n_links", { n: check.links }) }}</span>
+            <span v-if="check.magnets" class="ac-pill ac-tone-seeding">
+              {{ t("add.n_magnets", { n: check.magnets }) }}
+            </span>
+            <span v-if="check.invalid" class="ac-pill ac-tone-error">
+              {{ t("add.n_invalid", { n: check.invalid }) }}
+            </span>
+          </template>
+          <small v-else class="ac-faint">{{ t("add.help") }}</small>
+        </div>
+        <ul
+          v-if="check && check.lines.length && text.trim()"
+          class="ac-add-invalid"
+          tabindex="0"
+          :aria-label="t('add.n_invalid', { n: check.invalid })"
+        >
+          <li v-for="invalid in check.lines" :key="invalid.line">
+            <span class="ac-num">{{ invalid.line }}</span>
+            <bdi class="ac-mono ac-truncate" :title="invalid.text">{{ invalid.text }}</bdi>
+            <small>{{ invalid.reason }}</small>
+          </li>
+        </ul>
+        <label v-if="link?.may_be_folder && !link.is_folder && !link.is_model" class="ac-check">
+          <input type="checkbox" v-model="isFolder" name="is_folder" />
+          <span>{{ t("folder.declare") }}</span>
+        </label>
+        <FolderPreview
+          v-if="isFolder"
+          ref="folder"
+          :key="link.url"
+          :link="link"
+          :values="values"
+          :detect="link.is_model || (!declaration && !link.is_folder)"
+          :automatic="entered || !!declaration"
+          @preview="$emit('preview', $event)"
+          @login="$emit('login', $event)"
+          @status="folderStatus = $event"
+          :options-element="folderOptions"
+          @failed="moreOptions = true"
+          @file="isFolder = false"
+          @hub-file="previewsHubFile = $event"
+          @leave="close"
+        />
+        <label v-if="linksTorrent" class="ac-check">
+          <input type="checkbox" v-model="values.choose_files" name="choose_files" />
+          <span>{{ t("add.choose_first") }}<small class="ac-muted">{{ t("add.choose_first_help") }}</small></span>
+        </label>
+        <label v-if="!isGroup" class="ac-drop">
+          <Icon name="file-up" />
+          <span>{{ t("add.files") }} <u>{{ t("add.choose_files") }}</u></span>
+          <input
+            type="file"
+            multiple
+            accept=".torrent, .metalink, .meta4, .txt"
+            class="ac-visually-hidden"
+            @change="selectFiles"
+          />
+        </label>
+        <ul v-if="files.length" class="ac-add-files">
+          <li v-for="(file, i) in files" :key="i">
+            <Icon :name="file.kind === 'torrent' ? 'magnet' : 'file-down'" />
+            <bdi class="ac-truncate">{{ file.name }}</bdi>
+            <small v-if="file.error" class="ac-danger">{{ file.error }}</small>
+            <small v-else class="ac-faint">{{ uploadText(file) }}</small>
+            <button
+              type="button"
+              class="ac-icon-button"
+              :aria-label="t('add.discard_file', { name: file.name })"
+              @click="files.splice(i, 1)"
+            >
+              <Icon name="x" />
+            </button>
+            <details v-if="file.files.length">
+              <summary>{{ t("add.torrent_files", { wanted: file.wanted.length, n: file.files.length }) }}</summary>
+              <FileChoice :files="file.files" v-model="file.wanted" />
+            </details>
+          </li>
+        </ul>
+        <div class="ac-field-pair">
           <label class="ac-field">
-            <span>{{ t("add.links") }}</span>
-            <textarea
-              ref="text"
-              v-model="text"
-              name="text"
-              :aria-invalid="field === 'text' ? 'true' : null"
-              :rows="isFolder ? 2 : 4"
-              @input="entered = true"
-              class="ac-mono"
-              spellcheck="false"
-              autocomplete="off"
-              autocapitalize="off"
-              :placeholder="t('add.placeholder')"
-              aria-describedby="ac-add-count"
-            ></textarea>
+            <span>{{ t("save_to.label") }}</span>
+            <SaveTo v-model="values.deliver_to" :empty-label="defaultTarget" /><FieldNote name="deliver_to" />
           </label>
-          <div v-show="!isFolder" id="ac-add-count" class="ac-add-count" aria-live="polite">
-            <template v-if="check && text.trim()">
-              <span v-if="check.links" class="ac-pill ac-tone-ok">{{ t("add.n_links", { n: check.links }) }}</span>
-              <span v-if="check.magnets" class="ac-pill ac-tone-seeding">
-                {{ t("add.n_magnets", { n: check.magnets }) }}
-              </span>
-              <span v-if="check.invalid" class="ac-pill ac-tone-error">
-                {{ t("add.n_invalid", { n: check.invalid }) }}
-              </span>
-            </template>
-            <small v-else class="ac-faint">{{ t("add.help") }}</small>
-          </div>
-          <ul
-            v-if="check && check.lines.length && text.trim()"
-            class="ac-add-invalid"
-            tabindex="0"
-            :aria-label="t('add.n_invalid', { n: check.invalid })"
-          >
-            <li v-for="invalid in check.lines" :key="invalid.line">
-              <span class="ac-num">{{ invalid.line }}</span>
-              <bdi class="ac-mono ac-truncate" :title="invalid.text">{{ invalid.text }}</bdi>
-              <small>{{ invalid.reason }}</small>
-            </li>
-          </ul>
-          <label v-if="link?.may_be_folder && !link.is_folder && !link.is_model" class="ac-check">
+          <label class="ac-field">
+            <span>{{ t("add.dir") }}</span>
+            <input
+              v-model="values.dir"
+              name="dir"
+              :placeholder="t('task.folder_top')"
+              autocomplete="off"
+              spellcheck="false"
+            /><FieldNote name="dir" />
+          </label>
+        </div>
+        <button
+          type="button"
+          class="ac-add-more-options"
+          :aria-expanded="moreOptions ? 'true' : 'false'"
+          @click="moreOptions = !moreOptions"
+        >
+          <Icon :name="moreOptions ? 'chevron-down' : 'chevron-right'" />{{ t("add.more_options") }}
+        </button>
+        <div v-show="moreOptions" class="ac-add-options">
+          <div ref="folderOptions" class="ac-folder-options"></div>
+          <MoreOptions :values="values" :offered="offered" :limits="limits" :is-folder="isFolder && !isHubFile" />
+          <label v-if="link && !link.may_be_folder && !link.is_folder" class="ac-check">
             <input type="checkbox" v-model="isFolder" name="is_folder" />
             <span>{{ t("folder.declare") }}</span>
           </label>
-          <FolderPreview
-            v-if="isFolder"
-            ref="folder"
-            :key="link.url"
-            :link="link"
-            :values="values"
-            :detect="link.is_model || (!declaration && !link.is_folder)"
-            :automatic="entered || !!declaration"
-            @preview="$emit('preview', $event)"
-            @login="$emit('login', $event)"
-            @status="folderStatus = $event"
-            :options-element="folderOptions"
-            @failed="moreOptions = true"
-            @file="isFolder = false"
-            @hub-file="previewsHubFile = $event"
-            @leave="close"
-          />
-          <label v-if="linksTorrent" class="ac-check">
+          <label v-if="!isGroup && !linksTorrent" class="ac-check">
             <input type="checkbox" v-model="values.choose_files" name="choose_files" />
-            <span>{{ t("add.choose_first") }}<small class="ac-muted">{{ t("add.choose_first_help") }}</small></span>
+            <span>{{ t("add.choose_if_torrent") }}</span>
           </label>
-          <label v-if="!isGroup" class="ac-drop">
-            <Icon name="file-up" />
-            <span>{{ t("add.files") }} <u>{{ t("add.choose_files") }}</u></span>
-            <input
-              type="file"
-              multiple
-              accept=".torrent, .metalink, .meta4, .txt"
-              class="ac-visually-hidden"
-              @change="selectFiles"
-            />
+          <label v-if="offered.seeding || values.check_existing" class="ac-check">
+            <input type="checkbox" v-model="values.check_existing" name="check_existing" />
+            <span>{{ t("add.check_existing") }}</span>
           </label>
-          <ul v-if="files.length" class="ac-add-files">
-            <li v-for="(file, i) in files" :key="i">
-              <Icon :name="file.kind === 'torrent' ? 'magnet' : 'file-down'" />
-              <bdi class="ac-truncate">{{ file.name }}</bdi>
-              <small v-if="file.error" class="ac-danger">{{ file.error }}</small>
-              <small v-else class="ac-faint">{{ uploadText(file) }}</small>
-              <button
-                type="button"
-                class="ac-icon-button"
-                :aria-label="t('add.discard_file', { name: file.name })"
-                @click="files.splice(i, 1)"
-              >
-                <Icon name="x" />
-              </button>
-              <details v-if="file.files.length">
-                <summary>{{ t("add.torrent_files", { wanted: file.wanted.length, n: file.files.length }) }}</summary>
-                <FileChoice :files="file.files" v-model="file.wanted" />
-              </details>
+          <label class="ac-check">
+            <input type="checkbox" v-model="values.paused" name="paused" />
+            <span>{{ t("add.paused") }}</span>
+          </label>
+        </div>
+        <span v-if="rejected.length && added" class="ac-pill ac-tone-ok ac-add-added">
+          <Icon name="check" />{{ t("add.done", { n: added }) }}
+        </span>
+        <div v-if="rejected.length" ref="rejected" class="ac-add-rejected" role="alert">
+          <b>{{ t("add.rejected", { n: rejected.length + unlisted }) }}</b>
+          <ul>
+            <li v-for="(row, i) in rejected" :key="i">
+              <bdi class="ac-mono ac-truncate" :title="row.text">{{ row.text }}</bdi>
+              <small>
+                {{ row.reason }}
+                <a v-if="row.task" :href="url('/downloads/' + row.task)" @click="close">
+                  {{ t("add.show_existing") }}
+                </a>
+              </small>
             </li>
           </ul>
-          <div class="ac-field-pair">
-            <label class="ac-field">
-              <span>{{ t("save_to.label") }}</span>
-              <SaveTo
-                v-model="values.deliver_to"
-                :empty-label="defaultTarget"
-                :aria-invalid="field === 'deliver_to' ? 'true' : null"
-              />
-            </label>
-            <label class="ac-field">
-              <span>{{ t("add.dir") }}</span>
-              <input
-                v-model="values.dir"
-                name="dir"
-                :aria-invalid="field === 'dir' ? 'true' : null"
-                :placeholder="t('task.folder_top')"
-                autocomplete="off"
-                spellcheck="false"
-              />
-            </label>
-          </div>
-          <button
-            type="button"
-            class="ac-add-more-options"
-            :aria-expanded="moreOptions ? 'true' : 'false'"
-            @click="moreOptions = !moreOptions"
-          >
-            <Icon :name="moreOptions ? 'chevron-down' : 'chevron-right'" />{{ t("add.more_options") }}
+          <button v-if="hasUnreachable" type="button" class="ac-button" :disabled="busy" @click="downloadAgain">
+            <Icon name="rotate-ccw" />{{ t("task.do.redownload") }}
           </button>
-          <div v-show="moreOptions" class="ac-add-options">
-            <div ref="folderOptions" class="ac-folder-options"></div>
-            <MoreOptions
-              :values="values"
-              :offered="offered"
-              :limits="limits"
-              :field="field"
-              :is-folder="isFolder && !isHubFile"
-            />
-            <label v-if="link && !link.may_be_folder && !link.is_folder" class="ac-check">
-              <input type="checkbox" v-model="isFolder" name="is_folder" />
-              <span>{{ t("folder.declare") }}</span>
-            </label>
-            <label v-if="!isGroup && !linksTorrent" class="ac-check">
-              <input type="checkbox" v-model="values.choose_files" name="choose_files" />
-              <span>{{ t("add.choose_if_torrent") }}</span>
-            </label>
-            <label v-if="offered.seeding || values.check_existing" class="ac-check">
-              <input type="checkbox" v-model="values.check_existing" name="check_existing" />
-              <span>{{ t("add.check_existing") }}</span>
-            </label>
-            <label class="ac-check">
-              <input type="checkbox" v-model="values.paused" name="paused" />
-              <span>{{ t("add.paused") }}</span>
-            </label>
-          </div>
-          <span v-if="rejected.length && added" class="ac-pill ac-tone-ok ac-add-added">
-            <Icon name="check" />{{ t("add.done", { n: added }) }}
-          </span>
-          <div v-if="rejected.length" ref="rejected" class="ac-add-rejected" role="alert">
-            <b>{{ t("add.rejected", { n: rejected.length + unlisted }) }}</b>
-            <ul>
-              <li v-for="(row, i) in rejected" :key="i">
-                <bdi class="ac-mono ac-truncate" :title="row.text">{{ row.text }}</bdi>
-                <small>
-                  {{ row.reason }}
-                  <a v-if="row.task" :href="url('/downloads/' + row.task)" @click="close">
-                    {{ t("add.show_existing") }}
-                  </a>
-                </small>
-              </li>
-            </ul>
-            <button v-if="hasUnreachable" type="button" class="ac-button" :disabled="busy" @click="downloadAgain">
-              <Icon name="rotate-ccw" />{{ t("task.do.redownload") }}
-            </button>
-            <button v-else-if="hasDuplicates" type="button" class="ac-button" :disabled="busy" @click="submit(true)">
-              <Icon name="copy" />{{ t("add.anyway") }}
-            </button>
-          </div>
+          <button v-else-if="hasDuplicates" type="button" class="ac-button" :disabled="busy" @click="submit(true)">
+            <Icon name="copy" />{{ t("add.anyway") }}
+          </button>
         </div>
-        <footer>
-          <p v-if="error" class="ac-form-error ac-add-error" role="alert">
-            <Icon name="circle-alert" />
-            <span>{{ error }}</span>
-          </p>
-          <button type="button" class="ac-button ac-subtle" @click="close">{{ t("cancel") }}</button>
-          <button v-if="lacksSpace" type="button" class="ac-button" @click="submit(true)">{{ t("add.anyway") }}</button>
-          <button type="submit" class="ac-button ac-primary" :disabled="busy || !canSubmit">
-            <Icon name="download" />{{ submitLabel }}
-          </button>
-        </footer>
-      </form>
-    </dialog>
+      </div>
+      <footer>
+        <FormError class="ac-add-error" />
+        <button type="button" class="ac-button ac-subtle" @click="close">{{ t("cancel") }}</button>
+        <button v-if="lacksSpace" type="button" class="ac-button" @click="submit(true)">{{ t("add.anyway") }}</button>
+        <button type="submit" class="ac-button ac-primary" :disabled="busy || !canSubmit">
+          <Icon name="download" />{{ submitLabel }}
+        </button>
+      </footer>
+    </Modal>
   </div>
 </template>

@@ -1,15 +1,16 @@
 <script>
 // The fields under "More options". A field is left out if these downloads have no use for it, unless it has a value.
 import { state, t } from "@/index.js";
+import FieldNote from "@/controls/FieldNote.vue";
 
 const PRIORITIES = ["low", "normal", "high", "urgent"];
 
 export default {
+  components: { FieldNote },
   props: {
     values: Object,
     offered: Object, // which optional fields are useful; see `offered` in AddDownloads.vue
-    limits: Array, // the names of the limits; all but the first are only for torrents
-    field: String, // the name of the field that has an error
+    limits: Object, // the kind of unit of each limit, by name; all but the first are only for torrents
     isFolder: Boolean,
   },
   data: () => ({ priorities: PRIORITIES }),
@@ -19,14 +20,11 @@ export default {
         .filter((node) => !node.drained_at_start)
         .sort((a, b) => a.name.localeCompare(b.name)),
     shownLimits: ({ limits, offered, values }) =>
-      limits.filter((name, index) => index === 0 || offered.seeding || values[name]),
+      Object.keys(limits).filter((name, index) => index === 0 || offered.seeding || values[name]),
   },
   methods: {
     t,
-    attributes(name) {
-      const invalid = this.field === name ? "true" : null;
-      return { name, "aria-invalid": invalid, autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
-    },
+    attributes: (name) => ({ name, autocomplete: "off", autocapitalize: "off", spellcheck: "false" }),
   },
 };
 </script>
@@ -40,21 +38,23 @@ export default {
         v-bind="attributes('name')"
         :placeholder="isFolder ? t('add.file_name_default') : ''"
       />
-      <small v-if="!isFolder">{{ t("add.group_name_help") }}</small>
+      <FieldNote name="name" :help="isFolder ? '' : t('add.group_name_help')" />
     </label>
     <label v-if="offered.out" class="ac-field">
       <span>{{ t("add.file_name") }}</span>
       <input v-model="values.out" v-bind="attributes('out')" :placeholder="t('add.file_name_default')" />
+      <FieldNote name="out" />
     </label>
     <label v-if="offered.checksum" class="ac-field">
       <span>{{ t("add.checksum") }}</span>
       <input v-model="values.checksum" v-bind="attributes('checksum')" placeholder="sha-256=…" />
+      <FieldNote name="checksum" />
     </label>
     <template v-if="offered.login">
       <label class="ac-field ac-new-row">
         <span>{{ t("task.trust.user") }}</span>
         <input v-model="values.user" v-bind="attributes('user')" />
-        <small v-if="values.user">{{ t("add.login_help") }}</small>
+        <FieldNote name="user" :help="values.user && t('add.login_help')" />
       </label>
       <label class="ac-field">
         <span>{{ t("task.trust.password") }}</span>
@@ -67,6 +67,7 @@ export default {
         <option value="">{{ t("add.any_node") }}</option>
         <option v-for="node in nodes" :key="node.id" :value="node.id">{{ node.name }}</option>
       </select>
+      <FieldNote name="node" />
     </label>
     <label v-if="offered.nodes || values.copies" class="ac-field">
       <span>{{ t("add.copies") }}</span>
@@ -75,6 +76,7 @@ export default {
         <option v-for="n in nodes.length" :key="n" :value="n">{{ n }}</option>
         <option value="all">{{ t("save_to.all") }}</option>
       </select>
+      <FieldNote name="copies" />
     </label>
     <label class="ac-field">
       <span>{{ t("task.priority") }}</span>
@@ -87,20 +89,22 @@ export default {
     <label class="ac-field">
       <span>{{ t("add.not_before") }}</span>
       <input v-model="values.not_before" v-bind="attributes('not_before')" type="datetime-local" />
+      <FieldNote name="not_before" />
     </label>
-    <template v-if="offered.tags || values.tags || values.prefer_tags">
-      <label class="ac-field">
-        <span>{{ t("add.tags") }}</span>
-        <input v-model="values.tags" v-bind="attributes('tags')" placeholder="gpu=yes" />
-      </label>
-      <label class="ac-field">
-        <span>{{ t("add.prefer") }}</span>
-        <input v-model="values.prefer_tags" v-bind="attributes('prefer_tags')" placeholder="disk=ssd" />
-      </label>
-    </template>
+    <label class="ac-field">
+      <span>{{ t("add.tags") }}</span>
+      <input v-model="values.tags" v-bind="attributes('tags')" placeholder="gpu=yes" />
+      <FieldNote name="tags" />
+    </label>
+    <label class="ac-field">
+      <span>{{ t("add.prefer") }}</span>
+      <input v-model="values.prefer_tags" v-bind="attributes('prefer_tags')" placeholder="disk=ssd" />
+      <FieldNote name="prefer_tags" />
+    </label>
     <label v-for="name in shownLimits" :key="name" class="ac-field">
       <span>{{ t("option." + name) }}</span>
       <input v-model="values[name]" v-bind="attributes(name)" :placeholder="t('option.' + name + '.help')" />
+      <FieldNote :name="name" :unit="limits[name]" :value="values[name]" />
     </label>
     <label class="ac-field">
       <span>{{ t("add.headers") }}</span>
@@ -110,12 +114,12 @@ export default {
         :rows="values.headers ? 3 : 1"
         placeholder="Cookie: …"
       ></textarea>
-      <small v-if="values.headers">{{ t("add.headers_help") }}</small>
+      <FieldNote name="headers" :help="values.headers && t('add.headers_help')" />
     </label>
     <label v-if="offered.trusted_hosts || values.trusted_hosts" class="ac-field ac-wide">
       <span>{{ t("task.trust.hosts") }}</span>
-      <input v-model="values.trusted_hosts" v-bind="attributes('options.trusted-hosts')" />
-      <small>{{ t("add.trusted_hosts_help") }}</small>
+      <input v-model="values.trusted_hosts" v-bind="attributes('trusted-hosts')" />
+      <FieldNote name="trusted-hosts" :help="t('add.trusted_hosts_help')" />
     </label>
   </div>
 </template>

@@ -1,11 +1,11 @@
 <script>
 // Cards that tell a new user what to do first, shown while the cluster has no downloads.
-import { Icon, ownUrl, state, t, url } from "@/index.js";
+import { Icon, openAddDialog, ownUrl, state, t, url } from "@/index.js";
 
 export default {
   components: { Icon },
   props: { destination: Object },
-  emits: ["add", "invite", "phone"],
+  emits: ["invite", "phone"],
   computed: {
     isShown: () => state.summary.tasks_total === 0,
     whereFilesGo({ destination }) {
@@ -18,6 +18,7 @@ export default {
   methods: {
     t,
     url,
+    openAddDialog,
     ownUrl,
   },
 };
@@ -28,7 +29,7 @@ export default {
     <div class="ac-card">
       <h2><Icon name="download" />{{ t("first_steps.download") }}</h2>
       <p>{{ t("first_steps.download_text") }}</p>
-      <button type="button" class="ac-button ac-primary" @click="$emit('add')">{{ t("first_steps.download") }}</button>
+      <button type="button" class="ac-button ac-primary" @click="openAddDialog">{{ t("first_steps.download") }}</button>
     </div>
     <div class="ac-card">
       <h2><Icon name="folder" />{{ t("first_steps.files") }}</h2>

@@ -1,28 +1,30 @@
 <script>
 // The nodes and browsers that wait to be allowed in, with a field for their code. A node that works alone next to
 // another cluster shows its own code.
-import { Icon, onMessage, state, t } from "@/index.js";
+import { Icon, state, t } from "@/index.js";
+import { formMixin } from "@/controls/form.js";
 import Copyable from "@/controls/Copyable.vue";
+import FormError from "@/controls/FormError.vue";
 
 export default {
-  components: { Copyable, Icon },
-  props: { busy: Boolean, error: String },
+  mixins: [formMixin],
+  components: { Copyable, FormError, Icon },
   emits: ["allow"],
   data: () => ({ code: "" }),
-  created() {
-    this.unsubscribe = onMessage("code_allowed", () => (this.code = ""));
-  },
-  unmounted() {
-    this.unsubscribe();
-  },
   computed: {
+    busy: ({ submission }) => submission.busy,
     codes: () => state.summary.codes ?? { newcomers: [], count: 0 },
     // The field stays while the user needs it, even if the newcomer has left the list.
     showsField: ({ codes, code, busy }) => codes.count > 0 || code !== "" || busy,
     heading: ({ codes }) => (codes.count ? t("newcomers.title", { n: codes.count }) : t("newcomers.enter")),
     names: ({ codes }) => [...codes.newcomers, ...(codes.count > codes.newcomers.length ? ["…"] : [])].join(", "),
   },
-  methods: { t },
+  methods: {
+    t,
+    allow() {
+      this.$emit("allow", this.code, this.submission, ({ error }) => error || (this.code = ""));
+    },
+  },
 };
 </script>
 
@@ -47,7 +49,7 @@ export default {
           <small>{{ t("newcomers.help") }}</small>
         </span>
       </div>
-      <form @submit.prevent="$emit('allow', code)">
+      <form @submit.prevent="allow">
         <input
           v-model="code"
           class="ac-input"
@@ -64,7 +66,7 @@ export default {
       <p v-if="busy" class="ac-progress-note" role="status">
         <i class="ac-dot ac-dot-warn"></i>{{ t("newcomers.progress") }}
       </p>
-      <p v-else-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert" />{{ error }}</p>
+      <FormError />
     </section>
   </div>
 </template>

@@ -1,5 +1,6 @@
 // Have the browser download files of the cluster to the user's own device.
 import { showToast, t } from "@/index.js";
+import { runInBrowser } from "@/under_way.js";
 
 const PAUSE_MS = 200; // the pause between two files, because browsers drop downloads that start in a burst
 
@@ -17,7 +18,9 @@ async function problemWith(href) {
   }
 }
 
-export async function saveFiles(...links) {
+export const saveFiles = (...links) => runInBrowser(() => saveEach(links));
+
+async function saveEach(links) {
   for (const href of links) {
     const problem = await problemWith(href);
     if (problem) showToast({ text: problem, tone: "error" });

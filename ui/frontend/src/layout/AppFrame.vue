@@ -9,6 +9,7 @@ import {
   logOut,
   navigate,
   onMessage,
+  openAddDialog,
   route,
   setTheme,
   showToast,
@@ -34,8 +35,8 @@ const SEQUENCE_TIMEOUT_MS = 1500; // how long after "g" the second key of a shor
 export default {
   components: { ConnectionMessage, Icon, ShortcutsHelp },
   props: { hasLogin: Boolean },
-  emits: ["add", "visible", "undo", "slow"],
-  data: () => ({ state, format, pages: PAGES, goPressed: false }),
+  emits: ["visible", "undo", "slow"],
+  data: () => ({ state, format, pages: PAGES, goPressed: false, showsShortcuts: false }),
   computed: {
     summary: () => state.summary,
     connected: () => state.socketConnected && state.summary.connected,
@@ -64,6 +65,7 @@ export default {
     t,
     url,
     logOut,
+    openAddDialog,
     clusterTone,
     dismissToast,
     reportVisibility() {
@@ -86,7 +88,7 @@ export default {
     },
     onKey(event) {
       const { key, target } = event;
-      if (document.querySelector("dialog[open]")) return;
+      if (state.modals.length) return;
       const isTyping = target.closest?.("input:not([type=checkbox]), textarea, select, [contenteditable]");
       if (key === "z" && !event.altKey && !isTyping) {
         const last = state.toasts.findLast((toast) => toast.action);
@@ -109,10 +111,10 @@ export default {
         }, SEQUENCE_TIMEOUT_MS);
       } else if (key === "?") {
         event.preventDefault();
-        this.$refs.shortcuts.open();
+        this.showsShortcuts = true;
       } else if (key === "a") {
         event.preventDefault();
-        this.$emit("add");
+        openAddDialog();
       } else if (key === "/" && !document.querySelector("[data-ac-search]")) {
         event.preventDefault();
         navigate("/downloads?focus=search");
@@ -194,11 +196,12 @@ export default {
         <span>{{ t(page.key) }}</span>
       </a>
     </nav>
-    <button class="ac-fab" type="button" :aria-label="t('add.title')" @click="$emit('add')">
+    <button class="ac-fab" type="button" :aria-label="t('add.title')" @click="openAddDialog">
       <Icon name="plus" />
     </button>
     <ConnectionMessage />
-    <ShortcutsHelp ref="shortcuts" :pages="pages" />
+    <ShortcutsHelp v-if="showsShortcuts" :pages="pages" @close="showsShortcuts = false" />
+    <div v-if="state.actionsUnderWay" class="ac-under-way" role="progressbar" :aria-label="t('action.under_way')"></div>
     <div class="ac-toasts" role="status" aria-live="polite">
       <TransitionGroup name="ac-toast">
         <div v-for="toast in state.toasts" :key="toast.id" :class="'ac-toast ac-toast-' + toast.tone">

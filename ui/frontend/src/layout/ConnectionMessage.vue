@@ -56,6 +56,8 @@ export default {
       const { age } = this.error;
       return age === null ? t("connection.retrying") : t("connection.age", { age: format.duration(age) });
     },
+    // An open dialog covers the page, and nothing outside of it can be clicked.
+    topDialog: () => state.modals.at(-1)?.$el,
     knowsNodes: () => state.summary.nodes_total > 0,
     isLost() {
       return !!this.error;
@@ -101,7 +103,7 @@ export default {
       this.nodes = others.filter((_, i) => found[i]).slice(0, MAX_OFFERED);
       // Switching would lose unsaved input.
       // Behind a reverse proxy, the other nodes' own addresses may be the wrong ones.
-      const mustStay = prefix || state.unsavedSettings || document.querySelector("dialog[open]");
+      const mustStay = prefix || state.unsavedSettings || state.modals.some((modal) => modal.precious);
       if (this.nodes.length && !mustStay && lostFor() > SWITCH_AFTER_S) location.replace(pageOn(this.nodes[0]));
     },
   },
@@ -109,13 +111,15 @@ export default {
 </script>
 
 <template>
-  <Transition name="ac-connection">
-    <div v-if="error" class="ac-connection" role="alert">
-      <i class="ac-dot ac-dot-error"></i>
-      <span><b>{{ error.text }}</b> {{ ageText }}</span>
-      <a v-for="node in nodes" :key="node.id" class="ac-button" :href="pageOn(node)">
-        {{ t("connection.continue", { node: node.name }) }}
-      </a>
-    </div>
-  </Transition>
+  <Teleport :to="topDialog ?? 'body'" :disabled="!topDialog">
+    <Transition name="ac-connection">
+      <div v-if="error" class="ac-connection" role="alert">
+        <i class="ac-dot ac-dot-error"></i>
+        <span><b>{{ error.text }}</b> {{ ageText }}</span>
+        <a v-for="node in nodes" :key="node.id" class="ac-button" :href="pageOn(node)">
+          {{ t("connection.continue", { node: node.name }) }}
+        </a>
+      </div>
+    </Transition></Teleport
+  >
 </template>

@@ -8,6 +8,7 @@ import {
   format,
   lastView,
   loadSnapshot,
+  openAddDialog,
   state,
   t,
   translate,
@@ -28,7 +29,7 @@ function splitAtCommands(text, commands) {
 export default {
   components: { Copyable, Icon },
   props: { title: String, topics: Array, showSpeed: Boolean, showAttention: Boolean, back: String, backText: String },
-  emits: ["add", "home", "join"],
+  emits: ["home", "join"],
   data: () => ({ state, expanded: false }),
   computed: {
     summary: () => state.summary,
@@ -90,7 +91,16 @@ export default {
     if (lastTopics !== null && lastTopics !== topics) loadSnapshot();
     lastTopics = topics;
   },
-  methods: { t, translate, url, largestFilesUrl, lastView, formatSpeed: format.speed, formatCount: format.count },
+  methods: {
+    t,
+    translate,
+    url,
+    largestFilesUrl,
+    lastView,
+    openAddDialog,
+    formatSpeed: format.speed,
+    formatCount: format.count,
+  },
 };
 </script>
 
@@ -137,7 +147,7 @@ export default {
       </div>
       <div class="ac-page-header-actions">
         <slot></slot>
-        <button v-if="!summary.waiting" class="ac-button ac-primary ac-add" type="button" @click="$emit('add')">
+        <button v-if="!summary.waiting" class="ac-button ac-primary ac-add" type="button" @click="openAddDialog">
           <Icon name="plus" />{{ t("add.title") }}<kbd>A</kbd>
         </button>
       </div>

@@ -1,6 +1,7 @@
 <script>
 // The list of keyboard shortcuts, opened with "?".
-import { Icon, t } from "@/index.js";
+import { t } from "@/index.js";
+import Modal from "@/controls/Modal.vue";
 
 const GROUPS = {
   everywhere: { add: ["a"], search: ["/"], undo: ["z"], help: ["?"] },
@@ -17,38 +18,15 @@ const GROUPS = {
 };
 
 export default {
-  components: { Icon },
+  components: { Modal },
   props: { pages: Array },
-  data: () => ({ shown: false, groups: GROUPS }),
-  methods: {
-    t,
-    async open() {
-      this.shown = true;
-      await this.$nextTick();
-      this.$refs.dialog.showModal();
-    },
-    closeIfOutside(event) {
-      if (event.target === this.$refs.dialog) this.$refs.dialog.close();
-    },
-  },
+  data: () => ({ groups: GROUPS }),
+  methods: { t },
 };
 </script>
 
 <template>
-  <dialog
-    v-if="shown"
-    ref="dialog"
-    class="ac-dialog ac-shortcuts"
-    :aria-label="t('shortcuts.title')"
-    @close="shown = false"
-    @pointerdown="closeIfOutside"
-  >
-    <header>
-      <h2>{{ t("shortcuts.title") }}</h2>
-      <button type="button" class="ac-icon-button" :aria-label="t('close')" @click="$refs.dialog.close()">
-        <Icon name="x" />
-      </button>
-    </header>
+  <Modal class="ac-shortcuts" :heading="t('shortcuts.title')">
     <template v-for="(shortcuts, group) in groups" :key="group">
       <h3>{{ t("shortcuts." + group) }}</h3>
       <dl>
@@ -68,5 +46,5 @@ export default {
         <dd>{{ t(page.key) }}</dd>
       </template>
     </dl>
-  </dialog>
+  </Modal>
 </template>

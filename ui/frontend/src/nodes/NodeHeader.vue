@@ -36,8 +36,8 @@ export default {
       ];
     },
     draining() {
-      const { shown_status: status, left, drain_until: until } = this.view;
-      if (status !== "draining") return "";
+      const { status, left, drain_until: until, drained_at_start: isMeantToBeEmpty } = this.view;
+      if (status !== "draining" || (isMeantToBeEmpty && !left)) return "";
       if (!left) return t(this.view.stop_warnings.length ? "node.drained_but" : "node.drained");
       const text = t("node.draining", { n: left });
       return until > state.now ? `${text} ${t("node.draining_until", { time: format.shortTime(until) })}` : text;

@@ -13,8 +13,8 @@ function statusPill(node) {
     return { tone: isMissing(node) ? "error" : "plain", icon: OFFLINE_ICONS[shown], text: t(`status.${shown}`) };
   if (node.problem) return { tone: "warn", icon: "triangle-alert", text: t("status.problem") };
   if (shown === "draining") return { tone: "warn", icon: "inbox", text: t("status.draining") };
-  if (node.leader) return { tone: "gold", icon: "crown", text: t("status.leader") };
   if (shown === "drained") return { tone: "plain", icon: "inbox", text: t("status.drained") };
+  if (node.leader) return { tone: "gold", icon: "crown", text: t("status.leader") };
   const busy = node.status === "busy";
   return { tone: busy ? "accent" : "ok", icon: busy ? "zap" : "check", text: t(`status.${node.status}`) };
 }
@@ -51,7 +51,9 @@ export const largestFilesUrl = (name) => url(`/downloads?node=${encodeURICompone
 
 function uptimeText(node, stats) {
   if (node.status === "offline") return stats.seen ? t("node.seen", { ago: format.age(state.now - stats.seen) }) : "";
-  return stats.uptime === undefined ? "" : t("node.up", { time: format.age(stats.uptime) });
+  if (stats.uptime === undefined) return "";
+  // The uptime comes in whole minutes.
+  return stats.uptime ? t("node.up", { time: format.age(stats.uptime) }) : t("node.just_started");
 }
 
 // Add up the flows of a node: from and to the internet, and from and to other nodes, in bytes per second.

@@ -1,9 +1,10 @@
 <script>
 import { Icon, t } from "@/index.js";
 import { defineField } from "@/settings/field.js";
+import FieldNote from "@/controls/FieldNote.vue";
 
 export default defineField({
-  components: { Icon },
+  components: { FieldNote, Icon },
   props: { form: Object },
   methods: {
     t,
@@ -44,6 +45,6 @@ export default defineField({
       </button>
     </div>
     <button type="button" class="ac-button" @click="addLimit"><Icon name="plus" />{{ t("set.server_add") }}</button>
-    <small>{{ t("set.origin_limits.help") }}</small>
+    <FieldNote name="origin_limits" :help="t('set.origin_limits.help')" />
   </div>
 </template>

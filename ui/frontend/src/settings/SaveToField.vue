@@ -2,9 +2,10 @@
 import { t } from "@/index.js";
 import { defineField } from "@/settings/field.js";
 import SaveTo from "@/controls/SaveTo.vue";
+import FieldNote from "@/controls/FieldNote.vue";
 
 export default defineField({
-  components: { SaveTo },
+  components: { FieldNote, SaveTo },
   props: { form: Object },
   methods: { t },
 });
@@ -14,6 +15,6 @@ export default defineField({
   <label class="ac-field">
     <span>{{ t("set.deliver_to") }}</span>
     <SaveTo v-model="form.deliver_to" />
-    <small>{{ t("set.deliver_to.help") }}</small>
+    <FieldNote name="deliver_to" :help="t('set.deliver_to.help')" />
   </label>
 </template>

@@ -1,5 +1,6 @@
 <script>
 // The settings of the cluster, as text, and those of this browser. Saving sends all changed fields at once.
+// The form follows changes from elsewhere, and marks the fields that the user has changed, too.
 // /settings?focus=NAME leads to the field of a setting.
 import {
   Icon,
@@ -16,6 +17,9 @@ import {
   state,
   t,
 } from "@/index.js";
+import { formMixin } from "@/controls/form.js";
+import FormError from "@/controls/FormError.vue";
+import { abandon } from "@/requests.js";
 import SettingsSection from "@/settings/SettingsSection.vue";
 
 // The sections of the form. A field is a line of text, unless `SPECIAL_FIELDS` in SettingsSection.vue has its name.
@@ -38,7 +42,6 @@ const ADVANCED = [
   { name: "clients", icon: "folder", fields: ["path_aliases"] },
 ];
 const THEMES = { light: "sun", auto: "monitor", dark: "moon" };
-const SAVE_TIMEOUT_MS = 12000;
 
 const copy = (values) => JSON.parse(JSON.stringify(values));
 
@@ -52,21 +55,15 @@ function difference(form, values) {
 addEventListener("beforeunload", (event) => state.unsavedSettings && event.preventDefault());
 
 export default {
-  components: { Icon, SettingsSection },
-  props: {
-    values: Object,
-    strategies: Array,
-    error: String,
-    errorField: String,
-    slowModeUntil: Number,
-    saveCount: Number,
-  },
+  mixins: [formMixin],
+  components: { FormError, Icon, SettingsSection },
+  props: { values: Object, units: Object, strategies: Array, slowModeUntil: Number },
   emits: ["load", "save", "test"],
   setup: () => ({ common: COMMON, advanced: ADVANCED }),
   data: () => ({
     state,
     form: null,
-    busy: false,
+    basedOn: {}, // the value that each setting had before the user changed it
     themes: THEMES,
     languages,
     chosenLanguage,
@@ -78,8 +75,22 @@ export default {
     changes() {
       return this.form ? difference(this.form, this.values) : {};
     },
-    fieldProps({ form, values, changes, strategies, slowModeUntil, errorField }) {
-      return { form, values, changes, strategies, slowModeUntil, errorField };
+    // The names of the user's changes whose settings have been changed elsewhere since.
+    conflicts({ changes, basedOn, values, submission }) {
+      // While the form is being saved, the new values may be its own.
+      return values && !submission.busy
+        ? Object.keys(difference(basedOn, values)).filter((name) => name in changes)
+        : [];
+    },
+    fieldProps({ form, values, changes, conflicts, units, strategies, slowModeUntil }) {
+      return { form, values, changes, conflicts, units, strategies, slowModeUntil };
+    },
+    // This changes whenever the settings may have changed.
+    version: ({ state: { summary, history } }) =>
+      [summary.connected, summary.slow_mode, history.find((row) => row.kind === "settings_changed")?.seq].join(),
+    barText({ conflicts, changeCount }) {
+      if (!conflicts.length) return t("settings.changed", { n: changeCount });
+      return t("settings.conflicts", { names: conflicts.map((name) => t(`set.${name}`)) });
     },
     linkedField() {
       return this.form && queryParams().get("focus");
@@ -89,14 +100,14 @@ export default {
     },
   },
   watch: {
-    // NiceGUI sends all props again when any of them changes, such as the error. So keep what the user has typed.
     values: {
       immediate: true,
       handler(values, before) {
-        this.busy = false;
         if (!values) return;
-        this.form = { ...copy(values), ...(before ? difference(this.form, before) : state.unsavedSettings) };
-        this.$nextTick(() => this.reveal(this.errorField));
+        const edits = before
+          ? { changes: difference(this.form, before), basedOn: this.basedOn }
+          : state.unsavedSettings;
+        this.show(values, edits ?? {});
       },
     },
     linkedField(name) {
@@ -105,13 +116,10 @@ export default {
       requestAnimationFrame(() => this.reveal(name));
       setQuery({ focus: null });
     },
-    saveCount() {
-      this.form = copy(this.values);
-    },
     changes(changes) {
-      if (this.form) state.unsavedSettings = this.changeCount ? changes : null;
+      if (this.form) state.unsavedSettings = this.changeCount ? { changes, basedOn: this.basedOn } : null;
     },
-    "state.summary.slow_mode": "load",
+    version: "load",
   },
   mounted() {
     this.load();
@@ -124,28 +132,35 @@ export default {
     setTheme,
     setNotifies,
     chooseLanguage,
+    // Show the cluster's values, except in the fields that the user has changed.
+    show(values, { changes = {}, basedOn = {} }) {
+      const kept = Object.keys(difference(changes, values)).map((name) => [name, basedOn[name]]);
+      this.basedOn = { ...copy(values), ...Object.fromEntries(kept) };
+      this.form = { ...copy(values), ...changes };
+    },
     save() {
-      if (!this.changeCount || this.busy) return;
-      this.busy = true;
-      setTimeout(() => {
-        this.busy = false;
-      }, SAVE_TIMEOUT_MS);
-      this.$emit("save", this.changes);
+      if (!this.changeCount) return;
+      const sent = copy(this.form);
+      this.$emit("save", this.changes, this.submission, ({ result }) => {
+        // The node may write a value in another way. The user may have typed on meanwhile.
+        if (result) this.show(result.values, { changes: difference(this.form, sent), basedOn: result.values });
+      });
     },
     load() {
+      if (state.summary.connected === false) return;
       this.$emit("load", null);
     },
     // Scroll to the field of a setting and focus it.
-    // Only the name's first word counts: origin_limits.HOST is origin_limits.
     reveal(name) {
-      const field = name && this.$el.querySelector(`[name="${name.match(/\w*/)[0]}"]`);
+      const field = this.$el.querySelector(`[name="${CSS.escape(name)}"]`);
       field?.closest("details")?.setAttribute("open", "");
       field?.scrollIntoView({ block: "center" });
       field?.focus({ preventScroll: true });
     },
     discard() {
-      this.form = copy(this.values);
-      this.load();
+      abandon(this.submission);
+      this.submission.error = null;
+      this.show(this.values, {});
     },
   },
 };
@@ -162,7 +177,7 @@ export default {
         @test="$emit('test')"
       />
     </div>
-    <div v-else-if="!error" class="ac-skeleton"></div>
+    <div v-else class="ac-skeleton"></div>
     <slot name="access"></slot>
     <section class="ac-card ac-section">
       <div class="ac-section-head">
@@ -218,7 +233,7 @@ export default {
         @test="$emit('test')"
       />
     </details>
-    <div v-else-if="!error" class="ac-skeleton"></div>
+    <div v-else class="ac-skeleton"></div>
     <section class="ac-card ac-section">
       <div class="ac-section-head">
         <Icon name="info" />
@@ -244,13 +259,12 @@ export default {
         <a v-if="apiUrl" :href="apiUrl + '/docs'" target="_blank">{{ t("about.api") }}</a>
       </p>
     </section>
-    <p v-if="error && !changeCount" class="ac-form-error" role="alert"><Icon name="circle-alert" />{{ error }}</p>
     <Transition name="ac-toast">
       <div v-if="changeCount" class="ac-savebar">
-        <span v-if="error" class="ac-danger" role="alert">{{ error }}</span>
-        <span v-else>{{ t("settings.changed", { n: changeCount }) }}</span>
+        <FormError />
+        <span :class="conflicts.length && 'ac-danger'" role="status">{{ barText }}</span>
         <button type="button" class="ac-button ac-subtle" @click="discard">{{ t("settings.discard") }}</button>
-        <button type="submit" class="ac-button ac-primary" :disabled="busy">{{ t("save") }}</button>
+        <button type="submit" class="ac-button ac-primary" :disabled="submission.busy">{{ t("save") }}</button>
       </div>
     </Transition>
   </form>

@@ -26,8 +26,16 @@ const SPECIAL_FIELDS = {
 export default {
   components: { Icon },
   inheritAttrs: false,
-  props: { section: Object },
-  methods: { t, componentOf: (name) => SPECIAL_FIELDS[name] ?? TextField },
+  props: { section: Object, conflicts: Array },
+  computed: { conflicting: ({ section, conflicts }) => conflicts.filter((name) => section.fields.includes(name)) },
+  methods: {
+    t,
+    componentOf: (name) => SPECIAL_FIELDS[name] ?? TextField,
+    conflictText(name) {
+      const value = [this.$attrs.values[name]].flat(2).join(" ");
+      return t(value ? "settings.conflict" : "settings.conflict_empty", { setting: t(`set.${name}`), value });
+    },
+  },
 };
 </script>
 
@@ -40,6 +48,7 @@ export default {
     </div>
     <div class="ac-section-fields">
       <component v-for="name in section.fields" :key="name" :is="componentOf(name)" :name="name" v-bind="$attrs" />
+      <p v-for="name in conflicting" :key="name" class="ac-warning ac-wide-field">{{ conflictText(name) }}</p>
     </div>
   </section>
 </template>

@@ -1,9 +1,11 @@
 <script>
 import { t } from "@/index.js";
 import { defineField } from "@/settings/field.js";
+import FieldNote from "@/controls/FieldNote.vue";
 
 export default defineField({
-  props: { name: String, form: Object, errorField: String },
+  components: { FieldNote },
+  props: { name: String, form: Object, units: Object },
   methods: { t },
 });
 </script>
@@ -18,8 +20,7 @@ export default defineField({
       :placeholder="t('set.' + name + '.none')"
       autocomplete="off"
       spellcheck="false"
-      :aria-invalid="errorField === name ? 'true' : null"
     />
-    <small>{{ t("set." + name + ".help") }}</small>
+    <FieldNote :name="name" :help="t('set.' + name + '.help')" :unit="units[name]" :value="form[name]" />
   </label>
 </template>

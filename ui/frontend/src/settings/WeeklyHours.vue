@@ -2,6 +2,7 @@
 // Edit hours of the week. The model is text, as ariacluster/domain/speed_limit.py reads it: "mon-fri 08:00-17:00, …".
 import { locale, t } from "@/i18n.js";
 import Icon from "@/controls/Icon.vue";
+import FieldNote from "@/controls/FieldNote.vue";
 
 const DAYS = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const SPAN = /(?:([a-z]{3})(?:-([a-z]{3}))?\s+)?(\d\d:\d\d)-(\d\d:\d\d)/g;
@@ -11,7 +12,7 @@ const WORKING_HOURS = { first: "mon", last: "fri", begin: "08:00", end: "17:00" 
 const dayName = (index) => new Date(2024, 0, 1 + index).toLocaleDateString(locale, { weekday: "short" });
 
 export default {
-  components: { Icon },
+  components: { FieldNote, Icon },
   props: { modelValue: String },
   emits: ["update:modelValue"],
   setup: () => ({ t, dayName, days: DAYS, workingHours: WORKING_HOURS }),
@@ -74,6 +75,6 @@ export default {
     <button type="button" class="ac-button" @click="update([...spans, workingHours])">
       <Icon name="plus" />{{ t("hours.add") }}
     </button>
-    <small>{{ t("set.slow_hours.help") }}</small>
+    <FieldNote name="slow_hours" :help="t('set.slow_hours.help')" />
   </div>
 </template>

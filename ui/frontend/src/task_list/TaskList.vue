@@ -103,13 +103,8 @@ export default {
     menu: null,
   }),
   created() {
-    const subscriptions = [
-      onMessage("tasks_page", this.showPage),
-      onMessage("tasks_changed", this.updateRows),
-      onMessage("action_done", this.finishAction),
-    ];
+    const subscriptions = [onMessage("tasks_page", this.showPage), onMessage("tasks_changed", this.updateRows)];
     this.unsubscribe = () => subscriptions.forEach((stop) => stop());
-    this.requestNumber = 0;
     this.lastPointer = -KEEP_ORDER_MS;
   },
   mounted() {
@@ -214,9 +209,6 @@ export default {
       this.allMatching = false;
       this.requestView();
     },
-    "state.socketConnected"(connected) {
-      if (connected) this.requestView();
-    },
     "state.summary.connected"(connected, before) {
       if (connected && before === false) this.requestView();
     },
@@ -287,6 +279,8 @@ export default {
       const ids = message.ids.filter((id) => tasks[id]);
       this.showOrder(ids, !message.new_view && this.inUse());
       this.tasks = tasks;
+      // The user has selected only the downloads that were there.
+      if (message.total > this.total) this.allMatching = false;
       this.total = message.total;
       this.first = message.first;
       if (message.new_view) {
@@ -317,6 +311,7 @@ export default {
     forgetMissing() {
       if ([...this.selected].some((id) => !this.tasks[id]))
         this.selected = new Set([...this.selected].filter((id) => this.tasks[id]));
+      if (!this.selected.size) this.allMatching = false;
       if (!this.tasks[this.current]) this.current = null;
     },
     collectTags(rows) {
@@ -386,18 +381,18 @@ export default {
         FILE_ACTIONS[action].run(tasks);
         return;
       }
-      this.requestNumber += 1;
       const { final, delayed, form } = this.actions[action];
       const asksFirst = form || (final && (all || !delayed));
-      if (!asksFirst) this.expectResult(action, new Set(all ? this.ids : targets));
-      this.$emit("action", { action, ids: all ? [] : targets, all, request: this.requestNumber });
+      const rowIds = new Set(all ? this.ids : targets);
+      if (!asksFirst) this.expectResult(action, rowIds);
+      this.$emit("action", { action, ids: all ? [] : targets, all }, null, () => this.forgetExpected(action, rowIds));
       if (ids === null && !asksFirst) this.clearSelection();
     },
     retryAll() {
       this.allMatching = true;
       this.run("retry");
     },
-    // Show the likely result of an action on these rows at once, until the server sends `action_done`.
+    // Show the likely result of an action on these rows at once, until the server answers.
     expectResult(action, ids) {
       const { next_status: status, delayed } = this.actions[action];
       if (!delayed && !status) return;
@@ -410,12 +405,12 @@ export default {
       const rows = this.rows.filter((task) => ids.has(task.id) && changes(task));
       this.expected = {
         ...this.expected,
-        ...Object.fromEntries(rows.map((task) => [task.id, { request: this.requestNumber, ...result }])),
+        ...Object.fromEntries(rows.map((task) => [task.id, { action, ...result }])),
       };
     },
-    finishAction({ request }) {
+    forgetExpected(action, ids) {
       this.expected = Object.fromEntries(
-        Object.entries(this.expected).filter(([, result]) => result.request !== request),
+        Object.entries(this.expected).filter(([id, result]) => result.action !== action || !ids.has(id)),
       );
     },
     // Pause if any of the downloads can be paused, else resume.

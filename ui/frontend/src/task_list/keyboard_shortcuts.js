@@ -1,5 +1,5 @@
 // Keyboard control of the list of downloads: a mixin of TaskList.vue.
-import { navigate } from "@/index.js";
+import { navigate, state } from "@/index.js";
 
 const isTextField = (element) => element?.closest?.("input:not([type=checkbox]), textarea, select, [contenteditable]");
 
@@ -12,7 +12,7 @@ export const keyboardControl = {
   },
   methods: {
     onKey(event) {
-      if (document.querySelector("dialog[open]") || this.menu) return;
+      if (state.modals.length || this.menu) return;
       const { key, target } = event;
       const inField = isTextField(target);
       if (key === "Escape") {
