@@ -137,9 +137,24 @@ class Node:
             "starting", version=__version__, data=str(settings.data_folder), downloads=str(settings.download_folder)
         )
         self._saved_membership = await self._data_folder.membership()
-        _check_cluster_name(self._saved_membership, settings)
+        if self._saved_membership is not None:
+            await self._check_cluster_name(self._saved_membership.cluster_name)
         await self._data_folder.check_log(self._saved_membership)
         self._saved_permissions = await self._data_folder.permissions()
+
+    async def _check_cluster_name(self, saved_name: str) -> None:
+        """Raise `ConfigError` if the settings name another cluster by mistake. After a join, they may have the old name."""
+        settings = self._settings
+        if settings.cluster in await self._data_folder.former_cluster_names():
+            self._settings = msgspec.structs.replace(settings, cluster=saved_name)
+            return
+        is_told_to_join = any(settings.join_codes.values()) or (settings.join and TEMPORARY_NODE in os.environ)
+        if settings.cluster != saved_name and not is_told_to_join:
+            raise ConfigError(
+                f"The data folder {settings.data_folder} belongs to the cluster {saved_name!r}, not to "
+                f"{settings.cluster!r}. Start with --cluster {saved_name}, or with another --data.",
+                field="cluster",
+            )
 
     async def _open_download_folder(self) -> None:
         settings = self._settings
@@ -558,12 +573,3 @@ def _neighbors(cluster: str) -> set[str]:
             if (settings := msgspec.convert(node.settings, Settings)).cluster == cluster:
                 found |= {host_port(settings.bind, port) for port in (settings.port, settings.consensus_port)}
     return found
-
-
-def _check_cluster_name(saved: Membership | None, settings: Settings) -> None:
-    if saved is not None and saved.cluster_name != settings.cluster:
-        raise ConfigError(
-            f"The data folder {settings.data_folder} belongs to the cluster {saved.cluster_name!r}, not to "
-            f"{settings.cluster!r}. Start with --cluster {saved.cluster_name}, or with another --data.",
-            field="cluster",
-        )

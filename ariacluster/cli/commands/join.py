@@ -108,7 +108,9 @@ async def _url_of_running_node(options: dict[str, Any], config: Path | None) -> 
         wants_second_node = "data" in given or "port" in given
         return LOCAL if not wants_second_node and await is_node(LOCAL) else ""
     node = candidates[0]
-    if different := [name for name in given if node.settings.get(name) != getattr(wanted, name)]:
+    # A node takes the name of the cluster that it joins.
+    compared = (name for name in given if name != "cluster")
+    if different := [name for name in compared if node.settings.get(name) != getattr(wanted, name)]:
         raise InvalidInput(
             f"The node {node.name} already runs here with another `{different[0]}`. Stop it, and run this command again."
         )

@@ -106,6 +106,8 @@ class Bootstrap:
         self.own_code = own_code
         self._before_first_cluster = before_first_cluster
         """Awaited just before a new node becomes a member for the first time."""
+        self.inviting_cluster = settings.cluster
+        """The name of the cluster that the invitations in this node's settings are for."""
         self.invited_by = settings.join_codes
         """The API addresses of `--join`, each with its invitation code; the code is empty if none was given."""
         self.waiting_for = ""
@@ -159,6 +161,7 @@ class Bootstrap:
         pinned: bool = False,
         disconnected: bool = False,
         companions: tuple[Member, ...] = (),
+        cluster_name: str = "",
     ) -> JoinResponse:
         """Ask the node at `api_address` to admit this node, and return its answer.
 
@@ -169,10 +172,12 @@ class Bootstrap:
             pinned: Ask only if the node there has the certificate of a member.
             disconnected: This node has lost contact with its cluster, and asks only for that cluster or its successor.
             companions: Other members that move along, and are admitted with the same invitation.
+            cluster_name: The name of the other cluster, if a user has chosen it. By default, it must have this node's.
         """
+        cluster_name = cluster_name or self._local_node.cluster_name
         try:
             async with asyncio.timeout(MEMBER_WAITS_S if self._local_node.membership else None):
-                return await self._exchange_proofs(api_address, code, pinned, disconnected, companions)
+                return await self._exchange_proofs(api_address, cluster_name, code, pinned, disconnected, companions)
         except TimeoutError:
             raise Unavailable("peer.slow", address=api_address) from None
         except AriaClusterError as error:
@@ -188,7 +193,13 @@ class Bootstrap:
             raise
 
     async def _exchange_proofs(
-        self, api_address: str, code: str, pinned: bool, disconnected: bool, companions: tuple[Member, ...]
+        self,
+        api_address: str,
+        cluster_name: str,
+        code: str,
+        pinned: bool,
+        disconnected: bool,
+        companions: tuple[Member, ...],
     ) -> JoinResponse:
         """Send the join request with this node's proof of the code or secret, and check the proof in the answer."""
         local_node = self._local_node
@@ -208,7 +219,7 @@ class Bootstrap:
             raise Forbidden("join.unknown_node", address=api_address)
         request = JoinRequest(
             member=local_node.member,
-            cluster_name=local_node.cluster_name,
+            cluster_name=cluster_name,
             signature=local_node.peer_tls.identity.sign(channel.transcript("request")),
             proof=channel.prove("request", key),
             invited=bool(code),
@@ -225,6 +236,8 @@ class Bootstrap:
             raise Forbidden("join.unproven", address=api_address)
         if response.command_version < OLDEST_COMMAND_VERSION:
             raise Conflict("join.cluster_too_old", address=api_address)
+        if not pinned and response.membership.cluster_name != cluster_name:
+            raise Conflict("join.other_name", name=response.membership.cluster_name)
         return response
 
     async def offer_code(self, nodes: Sequence[NodeInfo]) -> Membership | None:
@@ -236,7 +249,7 @@ class Bootstrap:
             code = await self.own_code.get()
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(MEMBER_WAITS_S):
-                    response = await self._exchange_proofs(node.api_address, code, False, False, ())
+                    response = await self._exchange_proofs(node.api_address, node.cluster_name, code, False, False, ())
                 await self.own_code.renew()
                 return response.membership
         return None

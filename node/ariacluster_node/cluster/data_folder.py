@@ -94,6 +94,11 @@ class _SavedCode(msgspec.Struct, frozen=True, kw_only=True):
     code: str
 
 
+class _SavedNames(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    names: list[str]
+
+
 class _SavedHomes(msgspec.Struct, frozen=True, kw_only=True):
     v: int = _FORMAT
     networks: list[str]
@@ -153,6 +158,16 @@ class DataFolder:
     async def save_membership(self, membership: Membership) -> None:
         """Save this node's membership. It is on the disk when this returns."""
         await asyncio.to_thread(self._save, "membership.json", _SavedMembership(membership=membership))
+
+    async def former_cluster_names(self) -> list[str]:
+        """Return the cluster names that this node has given up by joining. Its settings may still have one of them."""
+        saved = await asyncio.to_thread(self._load_if_intact, "former-cluster-names.json", _SavedNames)
+        return saved.names if saved else []
+
+    async def add_former_cluster_name(self, name: str) -> None:
+        """Add a name to `former_cluster_names`. It is on the disk when this returns."""
+        names = sorted({name, *await self.former_cluster_names()})
+        await asyncio.to_thread(self._save, "former-cluster-names.json", _SavedNames(names=names))
 
     async def permissions(self) -> dict[str, Permission]:
         """Return, by task id, which servers on this machine the owner has allowed each task to download from."""

@@ -130,7 +130,8 @@ class JoinRequests:
     def _check_cluster(self, request: JoinRequest) -> None:
         """Raise an error if the node asks for another cluster, is too old, or if this cluster can't admit nodes right now."""
         state, node, own = self._replica.committed, request.member, self._membership
-        if request.cluster_name != own.cluster_name:
+        # A node that has missed the move of its cluster still has the old name.
+        if request.cluster_name != own.cluster_name and request.from_cluster not in own.predecessors:
             raise Conflict("join.other_name", name=own.cluster_name, field="cluster_name")
         if self._local_node.leaving or state.successor is not None:
             raise NotReady("cluster.merging")

@@ -44,6 +44,9 @@ SETTLE_S = 8.0
 WORKING_TIMEOUT_S = 2 * MISSING_AFTER_S
 """Further seconds to wait until an admitted node works: enough to learn that it has no path to the leader."""
 
+RENAMES_SINCE = 4
+"""The command version from which a node takes the name of the cluster that it moves into."""
+
 _NOT_ALLOWED = (Cause.NEEDS_INVITATION, Cause.WRONG_CODE, Cause.WRONG_SECRET)
 """The refusals that an admin of the other cluster can lift by entering this node's code."""
 
@@ -140,8 +143,6 @@ class ManualJoin:
         if answers and not others and len(addresses) == 1:
             raise Conflict("join.own_address", address=target, field="target")
         other = others[0] if others else await self._contact_discovered(addresses[0], resolved)
-        if other.cluster_name != self.local_node.cluster_name:
-            raise Conflict("join.other_name", name=other.cluster_name)
         if not other.cluster_id:
             raise Conflict("join.no_cluster_there", node=other.node_name)
         return other
@@ -330,11 +331,19 @@ class ManualJoin:
 
     async def _try_to_move(self, other: NodeInfo, code: str) -> None:
         if self._moves_alone(other):
-            into = (await self.bootstrap.request_join(other.api_address, code=code)).membership
-            if not self.bootstrap.adopt(into):
-                await self.cluster_merge.move_alone(into)
+            response = await self.bootstrap.request_join(other.api_address, code=code, cluster_name=other.cluster_name)
+            if not self.bootstrap.adopt(response.membership):
+                await self.cluster_merge.move_alone(response.membership)
         else:
+            if other.cluster_name != self.local_node.cluster_name:
+                self._require_renamable_members()
             await self.cluster_merge.merge_into((other,), code, self.local_node.access.version)
+
+    def _require_renamable_members(self) -> None:
+        """Raise `Conflict` if a member would keep its cluster's old name after the move, and then refuse to start."""
+        for member in self.replica.committed.members.values():
+            if member.command_version < RENAMES_SINCE:
+                raise Conflict("join.too_old", version=member.version, node=member.name)
 
     async def _return_to(self, member: NodeInfo, code: str) -> None:
         """Ask a member of this node's own cluster to admit this node again.

@@ -77,7 +77,8 @@ class LocalNode:
         self._wanted_name = member.name
         self.run_id = secrets.token_hex(8)
         """A random id for this run of the node. It tells this process from a node with a copy of the same data folder."""
-        self.cluster_name = settings.cluster
+        self.cluster_name = membership.cluster_name if membership else settings.cluster
+        """The name of this node's cluster, or of the one that it looks for."""
         self.membership = membership
         """The id, key and addresses of this node's cluster; None while the node has no cluster."""
         self.leaving = False
@@ -200,8 +201,10 @@ class LocalNode:
     async def save_membership(self, membership: Membership) -> None:
         """Save `membership` on disk, make it the current one, and enforce its member list and lock."""
         async with self._save_lock:
+            if membership.cluster_name != self.cluster_name:
+                await self._data_folder.add_former_cluster_name(self.cluster_name)
             await self._data_folder.save_membership(membership)
-            self.membership, self._is_used = membership, False
+            self.membership, self.cluster_name, self._is_used = membership, membership.cluster_name, False
             self._enforce(membership.access)
 
     def watch_access(self, callback: Callable[[], None]) -> None:

@@ -256,7 +256,8 @@ class ClusterMerge:
             self._invitations.clear()
         for api_address, code in list(self._invitations.items()):
             try:
-                into = (await self.bootstrap.request_join(api_address, code=code)).membership
+                name = self.bootstrap.inviting_cluster
+                into = (await self.bootstrap.request_join(api_address, code=code, cluster_name=name)).membership
             except Unavailable, UnknownOutcome:
                 continue
             except AriaClusterError as error:
@@ -474,14 +475,14 @@ class ClusterMerge:
         reachable = await self.bootstrap.find_reachable(target.nodes) if len(target.nodes) > 1 else []
         for node in reachable or target.nodes[:1]:
             try:
-                membership = (
-                    await self.bootstrap.request_join(node.api_address, code=code, companions=companions)
-                ).membership
+                response = await self.bootstrap.request_join(
+                    node.api_address, code=code, companions=companions, cluster_name=node.cluster_name
+                )
             except AriaClusterError as error:
                 refusal = error if isinstance(error, NotReady) else Conflict(error.message)
                 continue
-            if _is_new(membership, own):
-                return membership
+            if _is_new(response.membership, own):
+                return response.membership
         raise refusal
 
     async def _propose_merge(self, into: Membership) -> None:

@@ -127,6 +127,8 @@ class Doctor:
 
             on_progress("Checking this machine")
             data = await data_task
+            if data.membership and settings.cluster in data.former_cluster_names:
+                settings = self.settings = msgspec.structs.replace(settings, cluster=data.membership.cluster_name)
             for finding in self._evaluate(
                 this_machine.DATA, lambda: this_machine.evaluate_data(data, settings.cluster)
             ):

@@ -145,6 +145,7 @@ class DataFolderInfo(msgspec.Struct, frozen=True, kw_only=True):
     lock: Lock | None = None
     node_id: str = ""
     membership: Membership | None = None
+    former_cluster_names: tuple[str, ...] = ()
     damage: str = ""
     """The error with which a node would refuse to start; empty if there is none."""
     is_outdated: bool = False
@@ -183,6 +184,7 @@ async def inspect_data(path: Path) -> DataFolderInfo:
             node_id = (await data_folder.identity()).node_id
         membership = await data_folder.membership()
         await data_folder.check_log(membership)
+        former_names = tuple(await data_folder.former_cluster_names())
     except ConfigError as error:
         return DataFolderInfo(folder=folder, damage=error.detail, is_outdated=True)
     except StartFailed as error:
@@ -190,7 +192,9 @@ async def inspect_data(path: Path) -> DataFolderInfo:
     except OSError as error:
         reason = f"{error.strerror or error} ({error.filename})"
         return DataFolderInfo(folder=msgspec.structs.replace(folder, error=reason), node_id=node_id)
-    return DataFolderInfo(folder=folder, lock=lock, node_id=node_id, membership=membership)
+    return DataFolderInfo(
+        folder=folder, lock=lock, node_id=node_id, membership=membership, former_cluster_names=former_names
+    )
 
 
 def evaluate_data(data: DataFolderInfo, cluster: str) -> list[Finding]:

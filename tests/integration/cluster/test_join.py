@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import locked
+from tests.support import locked, nodes
 from tests.support.cli import ariacluster, launch
 from tests.support.nodes import Node
 from tests.support.waiting import until
@@ -27,8 +27,8 @@ async def test_invitation_works_on_a_running_node_a_removed_one_and_without_one(
         return shlex.split(invitation["command"])[1:]
 
     async def online() -> list[str]:
-        nodes = await ask_nas("GET", "/nodes")
-        return [node["name"] for node in nodes if node["status"] != "offline"]
+        members = await ask_nas("GET", "/nodes")
+        return [node["name"] for node in members if node["status"] != "offline"]
 
     await laptop.start("--no-mdns")
     await nas.start("--no-mdns", env=locked.SETTINGS)
@@ -68,3 +68,31 @@ async def test_invitation_works_on_a_running_node_a_removed_one_and_without_one(
     finally:
         await laptop.stop()
         await nas.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 2])
+async def test_invitation_moves_running_nodes_into_a_cluster_of_another_name(tmp_path: Path, count: int) -> None:
+    async with nodes.cluster(tmp_path, names=["nas"]) as home, nodes.cluster(tmp_path, count) as other:
+        command = shlex.split((await home.nodes[0].post("/cluster/invitations"))[1]["command"])[1:]
+        joined = await ariacluster(*command, "--yes", "--data", str(other.nodes[0].data))
+        assert joined.code == 0, joined.err
+        await nodes.Cluster([*home.nodes, *other.nodes]).whole()
+        # The last node starts with its old name, as a service does.
+        await other.nodes[-1].stop()
+        await other.nodes[-1].start("--no-mdns")
+        await other.nodes[-1].ready()
+        assert {(await node.get("/cluster"))[1]["name"] for node in other.nodes} == {home.nodes[0].cluster}
+
+
+@pytest.mark.slow
+async def test_stopped_node_needs_an_invitation_to_start_with_another_cluster_name(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, names=["nas"]) as home, nodes.cluster(tmp_path, names=["pi"]) as other:
+        [nas], [pi] = home.nodes, other.nodes
+        await pi.stop()
+        pi.cluster = nas.cluster
+        await pi.start("--no-mdns")
+        assert await pi.process.wait() != 0
+        invitation = (await nas.post("/cluster/invitations"))[1]
+        await pi.start("--no-mdns", "--join", f"{nas.address}/{invitation['code']}")
+        await nodes.Cluster([nas, pi]).whole()
