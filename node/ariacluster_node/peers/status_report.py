@@ -175,6 +175,10 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, o
     """Whether the node is a laptop away from home. Unlike `Member.away`, this is also true without a tunnel to its cluster."""
     has_dht: bool = True
     """Whether the node's torrents use the DHT."""
+    may_be_faster: bool = False
+    """Whether `peak_speed` may tell only how fast the servers were, because the node hasn't reached a limit of its own."""
+    disk_id: str = ""
+    """The `disk_id` of the download folder; empty if it is unknown."""
 
     @property
     def lan_speed(self) -> int:

@@ -436,6 +436,8 @@ class _Rank(NamedTuple):
     is_new_to_task: bool
     place_among_followers: int
     weight: float
+    unproven_speed: float
+    """The part of the speed that `weight` assumes, but that the node has not reached yet."""
     lack_of_space: int
     """The negative order of magnitude of the free space, so that only much more space counts."""
     node: str
@@ -461,6 +463,7 @@ def _rank(task: Task, candidate: Candidate, strategy: Strategy) -> _Rank:
         is_new_to_task=(task.data_node or task.node) != candidate.id,
         place_among_followers=_place_among_followers(task, candidate),
         weight=_weight(task, candidate),
+        unproven_speed=_possible_speed(candidate) - candidate.speed,
         lack_of_space=-max(0, candidate.free_for(task.spec.destination)).bit_length(),
         node=candidate.id,
     )
@@ -484,7 +487,19 @@ def _weight(task: Task, candidate: Candidate) -> float:
     """Return the relative time that the node needs for its tasks and this one, given its slots, speed and CPU load."""
     report = candidate.view.report
     cpu = 0.5 if report and report.cpu > BUSY_CPU else 1.0
-    return (candidate.remaining_bytes + estimated_size(task)) / (max(1, candidate.slots) * candidate.speed * cpu)
+    speed = _possible_speed(candidate)
+    return (candidate.remaining_bytes + estimated_size(task)) / (max(1, candidate.slots) * speed * cpu)
+
+
+def _possible_speed(candidate: Candidate) -> float:
+    """Return `Candidate.speed`, or the highest that the node may reach if it may only have had slower servers.
+
+    Only a download can show that the node is faster, so its old speed must not keep it from getting one.
+    """
+    report, limit = candidate.view.report, candidate.view.member.limits.download_limit
+    if not (report and report.may_be_faster) or candidate.is_full:
+        return candidate.speed
+    return max(MIN_SPEED_SHARE, min(1.0, candidate.speed * limit / candidate.rate)) if limit else 1.0
 
 
 def _why_chosen(task: Task, best: Candidate, second: Candidate | None, strategy: Strategy) -> str:
@@ -518,7 +533,7 @@ def _advantage(task: Task, best: Candidate, second: Candidate, strategy: Strateg
             return "placement.random" if strategy is Strategy.RANDOM else "placement.rotation"
         case "weight" if best.remaining_bytes < second.remaining_bytes:
             return message("placement.load", other=other)
-        case "weight":
+        case "weight" | "unproven_speed":
             return message("placement.capacity", other=other)
         case "lack_of_space":
             return message("placement.disk", other=other)

@@ -23,7 +23,7 @@ from ariacluster.units import format_size
 from ariacluster_node.peers.status_report import Disk, disk_for
 from ariacluster_node.storage.download_folder import in_thread
 from ariacluster_node.storage.shared_ledger import SharedLedger
-from ariacluster_node.system.disk_space import DiskSpace, disk_space
+from ariacluster_node.system.disk_space import DiskSpace, device_of, disk_space
 
 MAX_EVICTIONS = 2
 """How often room is made for one write. On a disk with snapshots, deleting frees nothing, and must not go on."""
@@ -117,7 +117,7 @@ class DiskAccount:
         the cache instead. A growth `is_open_ended` if it is for a file whose size is unknown.
         """
         folder = reservation.folders[0]
-        device = _device_of(folder)
+        device = device_of(folder)
         with self._locks[device]:
             growth = max(0, at_least - reservation.size) + more
             if not growth:
@@ -198,7 +198,7 @@ class DiskAccount:
     def available_on(self, place: str) -> int:
         """Return the bytes that a new reservation could get on a disk without an eviction. Blocking."""
         folder = self._root / place
-        return self._balance(Reservation(self, [folder]), _device_of(folder), 0)[1]
+        return self._balance(Reservation(self, [folder]), device_of(folder), 0)[1]
 
     def check_write(self, folder: Path, length: int) -> None:
         """Raise `NoRoom` if writing `length` bytes would leave less than `min_free`. Blocking.
@@ -240,7 +240,7 @@ class DiskAccount:
         return 0 if is_idle else await in_thread("storage.cannot_read", self._recount)
 
     def _recount(self) -> int:
-        devices, main_disk = self._devices.copy(), _device_of(self._root)
+        devices, main_disk = self._devices.copy(), device_of(self._root)
         for reservation in devices:
             if time.monotonic() - reservation.counted_at > RECOUNT_S:
                 reservation.count_arrived()
@@ -252,7 +252,7 @@ class DiskAccount:
 
     def describe(self, folder: Path) -> Disk:
         """Return the space on the further disk at `folder`, for the status report. Blocking."""
-        space, device = self.measure(folder), _device_of(folder)
+        space, device = self.measure(folder), device_of(folder)
         reserved = self._copies_bytes(device) + (self.ledger.reserved_by_others(device) if self.ledger else 0)
         return Disk(free=space.free, total=space.total, min_free=self._min_free_on(folder, space), reserved=reserved)
 
@@ -291,7 +291,7 @@ class DiskAccount:
         return 0 if disk.total <= self.min_free() and not self._is_on_main_disk(folder) else self.min_free()
 
     def _is_on_main_disk(self, folder: Path) -> bool:
-        return _device_of(folder) == _device_of(self._root)
+        return device_of(folder) == device_of(self._root)
 
     def _no_room(self, folder: Path, needed: int, available: int, withheld: int = 0) -> NoRoom:
         min_free = self._min_free_on(folder, self.measure(folder))
@@ -389,14 +389,6 @@ class Reservation:
         """End the reservation, and free the space that it has not used."""
         self.is_closed = True
         self.account.forget(self)
-
-
-def _device_of(folder: Path) -> int:
-    """Return the number of the disk that has the folder, or will have it."""
-    for path in (folder, *folder.parents):
-        with suppress(OSError):
-            return os.stat(path).st_dev
-    return 0
 
 
 def allocated_bytes(folder: Path) -> int:

@@ -1,10 +1,14 @@
 """Read the free space of a disk. Some file systems don't report it, although they can be written."""
 
+import hashlib
 import shutil
+import socket
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from ariacluster.domain.member import UNKNOWN_FREE
+from ariacluster.host.files import boot_id
 
 
 class DiskSpace(NamedTuple):
@@ -32,3 +36,20 @@ def disk_space(folder: Path) -> DiskSpace:
             return DiskSpace(disk.free, disk.total)
         break
     return DiskSpace()
+
+
+def device_of(folder: Path) -> int:
+    """Return the number of the disk that has the folder, or will have it; 0 if it is unknown. This blocks."""
+    for path in (folder, *folder.parents):
+        with suppress(OSError):
+            return path.stat().st_dev
+    return 0
+
+
+def disk_id(folder: Path) -> str:
+    """Return a value that tells the disk of `folder` from all others, also on other machines; empty if unknown. This blocks."""
+    if not (device := device_of(folder)):
+        return ""
+    # Containers share the boot id of their host, and machines that were cloned from one image don't.
+    machine = boot_id() or socket.gethostname()
+    return hashlib.sha256(f"{machine} {device}".encode()).hexdigest()[:16]

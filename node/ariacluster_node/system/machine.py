@@ -15,7 +15,7 @@ import psutil
 from ariacluster.domain.member import MachineKind, is_name
 from ariacluster.host import clocks
 from ariacluster.host.networks import adapters, scope_of
-from ariacluster_node.system.disk_space import disk_space
+from ariacluster_node.system.disk_space import disk_id, disk_space
 
 
 class SystemStats(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,6 +28,7 @@ class SystemStats(msgspec.Struct, frozen=True, kw_only=True):
     """The use of all CPUs, in percent."""
     memory: float
     """The use of the memory, in percent."""
+    disk_id: str = ""
 
 
 class Machine(Protocol):
@@ -66,7 +67,8 @@ class LocalMachine:
         free, total = disk_space(self._folder)
         with self._lock:
             cpu = self._cpu()
-        return SystemStats(disk_free=free, disk_total=total, cpu=cpu, memory=psutil.virtual_memory().percent)
+        memory = psutil.virtual_memory().percent
+        return SystemStats(disk_free=free, disk_total=total, cpu=cpu, memory=memory, disk_id=disk_id(self._folder))
 
     def _cpu(self) -> float:
         times = psutil.cpu_times()

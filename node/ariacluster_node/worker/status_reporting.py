@@ -6,7 +6,6 @@ others asks the leader for them, and gets them as an `Overview`.
 
 import asyncio
 import contextlib
-import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
@@ -37,6 +36,7 @@ from ariacluster_node.system.concurrency import WakeEvent, race, until_next, wit
 from ariacluster_node.system.disk_reserve import ReserveKeeper
 from ariacluster_node.system.machine import Machine, SystemStats
 from ariacluster_node.system.traffic_meter import TrafficMeter
+from ariacluster_node.worker.link_speed import LinkLimit, PeakSpeed
 from ariacluster_node.worker.usage_meter import RECORD_INTERVAL_S
 from ariacluster_node.worker.worker import Worker
 
@@ -87,29 +87,6 @@ WARN_AFTER = 4
 MAX_DOWNLOAD_TASKS = 64
 """The most tasks in `StatusReport.download_tasks`. Hundreds of small downloads may have ended within a few seconds."""
 
-SMOOTHING_S = 3.0
-"""Seconds over which speeds are averaged for the peak: aria2 receives data in bursts."""
-
-HALF_LIFE_S = 600.0
-"""Seconds in which the peak speed halves: the speed of an uplink varies over the day."""
-
-
-class PeakSpeed:
-    """The recent peak of a speed in bytes/s."""
-
-    def __init__(self) -> None:
-        self._smooth = self._peak = 0.0
-        self._at: float | None = None
-
-    def update(self, speed: int, now: float) -> int:
-        """Add the current speed at the time `now` (in seconds), and return the recent peak."""
-        if self._at is not None:
-            passed = max(0.0, now - self._at)
-            self._smooth += (speed - self._smooth) * (1 - math.exp(-passed / SMOOTHING_S))
-            self._peak = max(self._peak * 0.5 ** (passed / HALF_LIFE_S), self._smooth)
-        self._at = now
-        return round(self._peak)
-
 
 @dataclass(frozen=True)
 class OwnSpeeds:
@@ -120,6 +97,7 @@ class OwnSpeeds:
     traffic_meter: TrafficMeter
     bandwidth: Bandwidth
     _peak: PeakSpeed = field(default_factory=PeakSpeed, init=False)
+    _limit: LinkLimit = field(default_factory=LinkLimit, init=False)
 
     def add_to(self, report: StatusReport, now: float) -> StatusReport:
         """Add the speeds to a report. `now` is the monotonic time in seconds."""
@@ -135,6 +113,7 @@ class OwnSpeeds:
             upload_speed=totals.upload_speed,
             fetched_speed=totals.relayed_speed + copy_speed,
             peak_speed=self._peak.update(download_speed, now),
+            may_be_faster=not self._limit.update(downloaded, now),
             sent={target: Flow.of(speeds) for target, speeds in sent.items()},
         )
 
@@ -183,6 +162,7 @@ class OwnReport:
             node=self._replica.node_id,
             disk_free=stats.disk_free,
             disk_total=stats.disk_total,
+            disk_id=stats.disk_id,
             disk_reserved=await files.account.reserved_besides_tasks(),
             disks=files.disks,
             evictable=files.account.evictable,

@@ -14,7 +14,7 @@ from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import Assign, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.worker import status_reporting
-from ariacluster_node.worker.status_reporting import HALF_LIFE_S, PeakSpeed
+from ariacluster_node.worker.link_speed import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns, working
 from tests.support.waiting import guard, until
