@@ -62,6 +62,21 @@ class Kind(StrEnum):
 FAILOVER_KINDS = (Kind.LEADER_ELECTED, Kind.TASK_CONTINUED, Kind.TASK_RESTARTED)
 """The kinds of events that tell how the cluster went on without a node."""
 
+LATE_KINDS = frozenset(
+    {
+        Kind.NODE_LOST,
+        Kind.NODE_STOPPED,
+        Kind.NODE_PROBLEM,
+        Kind.NODE_HEALTHY,
+        Kind.NODE_ARIA2_CRASHED,
+        Kind.NODE_CLOCK_WRONG,
+        Kind.NODE_CLOCK_RIGHT,
+        Kind.MAJORITY_LOST,
+        Kind.MAJORITY_RESTORED,
+    }
+)
+"""The kinds of events that may be recorded long after they have happened, and so get a higher number than later events."""
+
 
 def shown_kind(kind: str) -> str:
     """Return a kind as users read it: `download_failed` for `task_failed`."""

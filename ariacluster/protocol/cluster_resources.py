@@ -3,10 +3,12 @@
 Units and translatable texts follow the conventions in `task_resources.py`.
 """
 
+from collections.abc import Iterable
 from datetime import date, datetime
 
 import msgspec
 
+from ariacluster.domain.event_kinds import LATE_KINDS, Kind
 from ariacluster.messages import Values, message
 from ariacluster.units import format_size
 
@@ -22,8 +24,9 @@ class HistoryEntry(msgspec.Struct, frozen=True, kw_only=True):
     """An event in the history of the cluster."""
 
     seq: int
-    """The number of the event, which is the same on every node."""
+    """The number of the event, which is the same on every node. A `provisional` event repeats the latest number."""
     at: datetime
+    """When the event happened. A lost node is recorded late, with the time at which it went silent."""
     kind: str
     """The type of the event for programs, such as `task_completed`, `node_lost` or `leader_elected`. It is stable."""
     text: str
@@ -39,6 +42,38 @@ class HistoryEntry(msgspec.Struct, frozen=True, kw_only=True):
     """The number of downloads that the event is about."""
     text_code: str = ""
     text_values: Values = {}
+    provisional: bool = False
+    """Whether only the responding node knows the event, because it has no leader.
+
+    Once it has one, the entry disappears, and the cluster records the results under new numbers.
+    """
+
+
+_SIGNS_OF_LIFE = frozenset(
+    {*LATE_KINDS, Kind.NODE_JOINED, Kind.NODE_BACK, Kind.LEADER_ELECTED, Kind.TASK_STARTED, Kind.TASK_COMPLETED}
+)
+"""The kinds of events whose order tells whether their node is running."""
+
+
+def in_order_of_time(entries: Iterable[HistoryEntry]) -> list[HistoryEntry]:
+    """Take events in the order of their numbers, and return them with each cause before its effects, the oldest first.
+
+    Only events that were recorded late move. Sorting all by time would mix up those of nodes whose clocks differ a little.
+    """
+    ordered: list[HistoryEntry] = []
+    for entry in entries:
+        position = len(ordered)
+        while position and _happened_before(entry, ordered[position - 1]):
+            position -= 1
+        ordered.insert(position, entry)
+    return ordered
+
+
+def _happened_before(entry: HistoryEntry, recorded_earlier: HistoryEntry) -> bool:
+    if entry.kind not in LATE_KINDS or entry.at > recorded_earlier.at:
+        return False
+    # A node's silence counts from its last report, after which it may have gone on for a second.
+    return not (recorded_earlier.node == entry.node and recorded_earlier.kind in _SIGNS_OF_LIFE)
 
 
 class OnlyCopiesResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -180,6 +215,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """The bytes per second that the node gets from other nodes."""
     lan_send_speed: int = 0
     """The bytes per second that the node sends to other nodes."""
+    disk_id: str = ""
+    """A value that is the same for all nodes whose download folders are on one disk. Count its `disk_free` only once."""
 
     @property
     def tag_origins(self) -> list[tuple[str, str]]:
@@ -203,7 +240,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def shown_status(self) -> str:
         """`status` for people, who read the `offline_reason` instead of `offline` if there is one."""
-        if self.status == "draining" and self.stays_drained:
+        if self.status == "draining" and not self.tasks_left:
             return "drained"
         return self.offline_reason or self.status
 
@@ -406,7 +443,7 @@ class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
     total_tasks: int
     tasks_by_status: dict[str, int]
     system_load: float
-    """The used share of all slots, in percent."""
+    """`used_slots` as a share of `total_slots`, in percent."""
     download_speed: int
     """The bytes per second that all nodes get from the internet."""
     upload_speed: int
@@ -436,3 +473,6 @@ class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
     """The bytes per second that the nodes send to each other. `download_speed` and `upload_speed` don't include them."""
     flows: list[FlowResource] = []
     """All traffic at this moment, with one entry for each direction between two places."""
+    total_slots: int = 0
+    """The number of downloads that can run at a time. A node that takes no downloads counts only with those that it runs."""
+    used_slots: int = 0

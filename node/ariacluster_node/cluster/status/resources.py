@@ -29,6 +29,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.status.capacity import count_slots, disk_ids
 from ariacluster_node.cluster.status.flows import Traffic
 from ariacluster_node.cluster.status.problems import ClusterProblems
 from ariacluster_node.cluster.status.reachability import Reachability
@@ -262,9 +263,9 @@ class ClusterStatus:
     def _nodes(self, traffic: Traffic) -> list[NodeResource]:
         replica = self.replica
         views = sorted(self.reachability.views(), key=lambda view: (view.member.name, view.member.id))
-        routes = self.reachability.routes(views)
+        routes, disks = self.reachability.routes(views), disk_ids(views)
         return [
-            self._node(view, routes, traffic)
+            self._node(view, routes, disks, traffic)
             for view in views
             if not replica.was_removed or view.member.id == replica.node_id
         ]
@@ -276,7 +277,9 @@ class ClusterStatus:
         """
         node, views = self.node_actions.find(name_or_id).id, self.reachability.views()
         view = next(view for view in views if view.member.id == node)
-        return self._node(view, self.reachability.routes(views), self.traffic(), before_stop=before_stop)
+        return self._node(
+            view, self.reachability.routes(views), disk_ids(views), self.traffic(), before_stop=before_stop
+        )
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
@@ -288,9 +291,7 @@ class ClusterStatus:
         other_clusters = self._other_clusters()
         cluster = self._describe_cluster(other_clusters)
         problems = self.problems.find(cluster, other_clusters, online, troubles)
-        slots = sum(node.total_slots for node in online)
-        slots = min(slots, self.replica.state.settings.max_downloads or slots)
-        used = min(slots, sum(min(node.used_slots, node.total_slots) for node in online))
+        slots = count_slots(nodes, state.settings.max_downloads)
         now = self.clock.now()
         minute = week_minute(now, state.settings.time_zone)
         return StatusResource(
@@ -299,7 +300,9 @@ class ClusterStatus:
             active_workers=len(online),
             total_tasks=len(state.tasks),
             tasks_by_status={task_state.value: len(state.by_state[task_state]) for task_state in TaskState},
-            system_load=round(100 * used / slots, 1) if slots else 0.0,
+            system_load=round(100 * slots.used / slots.total, 1) if slots.total else 0.0,
+            total_slots=slots.total,
+            used_slots=slots.used,
             download_speed=traffic.download.total(),
             upload_speed=traffic.upload.total(),
             lan_speed=traffic.lan_sent.total(),
@@ -396,7 +399,13 @@ class ClusterStatus:
         return announced.node_id in state.removed_members and announced.cluster_id in state.merged_clusters
 
     def _node(
-        self, view: NodeView, routes: dict[str, list[RouteResource]], traffic: Traffic, *, before_stop: bool = False
+        self,
+        view: NodeView,
+        routes: dict[str, list[RouteResource]],
+        disks: dict[str, str],
+        traffic: Traffic,
+        *,
+        before_stop: bool = False,
     ) -> NodeResource:
         state, node = self.replica.state, view.member.id
         waits_for = []
@@ -413,6 +422,7 @@ class ClusterStatus:
         resource = msgspec.structs.replace(
             resource,
             reached_by=routes.get(node, []),
+            disk_id=disks[node],
             stored_bytes=self._stored_bytes.on(view),
             download_speed=traffic.download[node],
             lan_receive_speed=traffic.lan_received[node],
