@@ -28,8 +28,8 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected, check_refusal, follow_cluster
 from ariacluster.domain.event_kinds import FAILOVER_KINDS
 from ariacluster.messages import to_text
-from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, StatusResource
-from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Summary
+from ariacluster.protocol.cluster_resources import HistoryEntry, NodeResource, StatusResource, in_order_of_time
+from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Provisional, Summary
 from ariacluster.protocol.task_resources import TaskResource
 
 HISTORY_LENGTH = 300
@@ -51,7 +51,10 @@ class DashboardState:
     def __init__(self, status: StatusResource, nodes: Sequence[NodeResource], events: Sequence[HistoryEntry]) -> None:
         self.status = status
         self.nodes = {node.id: node for node in nodes}
-        self.events: deque[HistoryEntry] = deque(sorted(events, key=lambda entry: entry.seq), maxlen=MAX_EVENTS)
+        numbered = (entry for entry in events if not entry.provisional)
+        self.events: deque[HistoryEntry] = deque(sorted(numbered, key=lambda entry: entry.seq), maxlen=MAX_EVENTS)
+        self.provisional: list[HistoryEntry] = []
+        """The events that only the connected node knows, because it has no leader."""
         self.top: list[TaskResource] = []
         """The fastest downloads, in the order in which they were added."""
         self.stale = False
@@ -70,7 +73,7 @@ class DashboardState:
             case Disconnected():
                 self.problem = to_text(frame.reason)
             case Hello():
-                self.problem = ""
+                self.problem, self.provisional = "", []
             case Summary():
                 self.status, self.stale = frame.status, frame.stale
                 # The tasks are not sorted by speed, because lines that change places every second can't be read.
@@ -86,6 +89,8 @@ class DashboardState:
                 self.nodes = {node_id: node for node_id, node in before.items() if node_id not in frame.gone}
             case History():
                 self.events.append(frame.entry)
+            case Provisional():
+                self.provisional = frame.entries
 
     def tick(self) -> None:
         """Record the current speeds; called once a second."""
@@ -221,9 +226,9 @@ def _problems(state: DashboardState, width: int) -> list[Text]:
 
 
 def _events(state: DashboardState, width: int, max_lines: int) -> list[Text]:
-    if max_lines < 1 or not state.events:
+    if max_lines < 1:
         return []
-    return [event_line(entry, width) for entry in list(state.events)[-max_lines:]]
+    return [event_line(entry, width) for entry in in_order_of_time([*state.events, *state.provisional])[-max_lines:]]
 
 
 def _footer(state: DashboardState, width: int) -> Text:

@@ -74,6 +74,16 @@ class History(msgspec.Struct, frozen=True, kw_only=True, tag="history"):
     entry: HistoryEntry
 
 
+class Provisional(msgspec.Struct, frozen=True, kw_only=True, tag="provisional"):
+    """A frame with the events that have happened on this node while it has no leader, sent whenever they change.
+
+    It replaces the earlier frames of its type. It is empty once there is a leader, before the numbered events follow.
+    """
+
+    entries: list[HistoryEntry]
+    """The latest of these events, the oldest first."""
+
+
 class Bye(msgspec.Struct, frozen=True, kw_only=True, tag="bye"):
     """The last frame, with which the node closes the subscription."""
 
@@ -83,7 +93,7 @@ class Bye(msgspec.Struct, frozen=True, kw_only=True, tag="bye"):
     """The cause as a sentence for users."""
 
 
-Frame = Hello | Summary | Nodes | Tasks | History | Bye
+Frame = Hello | Summary | Nodes | Tasks | History | Provisional | Bye
 
 
 class Watch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

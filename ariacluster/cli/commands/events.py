@@ -15,8 +15,8 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected, check_refusal, follow_cluster
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
 from ariacluster.messages import to_text
-from ariacluster.protocol.cluster_resources import HistoryEntry
-from ariacluster.protocol.events import Hello, History
+from ariacluster.protocol.cluster_resources import HistoryEntry, in_order_of_time
+from ariacluster.protocol.events import Hello, History, Provisional
 from ariacluster.units import parse_duration
 
 DEFAULT_LIMIT = 50
@@ -99,6 +99,9 @@ async def events(
         if limit is None and since is None:
             limit = DEFAULT_LIMIT
         entries = await _past_entries(client, wanted, after, begin, limit)
+        if follow and not output.for_people:
+            # A program that follows the events gets each once, when it has its number.
+            entries = [entry for entry in entries if not entry.provisional]
         if output.format == "json":
             output.document(entries)
             return
@@ -107,7 +110,7 @@ async def events(
             output.note("No matching events.")
         if follow:
             newest = entries[-1].seq if entries else await _newest_number(client, after)
-            await _follow(output, client, newest, wanted)
+            await _follow(output, client, newest, wanted, [entry for entry in entries if entry.provisional])
 
 
 async def _past_entries(
@@ -138,9 +141,17 @@ async def _newest_number(client: NodeClient, after: int) -> int:
     return max([after, *(entry.seq for entry in latest)])
 
 
-async def _follow(output: Output, client: NodeClient, newest: int, wanted: EventFilter) -> None:
-    """Print each matching event after the number `newest` as it happens, until canceled."""
+async def _follow(
+    output: Output, client: NodeClient, newest: int, wanted: EventFilter, printed: list[HistoryEntry]
+) -> None:
+    """Print each matching event after the number `newest` as it happens, until canceled.
+
+    People also get the provisional events, of which `printed` has those that they have seen.
+    """
     problem = ""
+    seen = {(entry.at, entry.text) for entry in printed}
+    # The cluster will record these events again, with other times and numbers.
+    awaited = {_subject_of(entry) for entry in printed}
     async with follow_cluster(client, await client.nodes(), topics=("history",), since=newest) as stream:
         async for frame in stream:
             match await check_refusal(client, frame):
@@ -153,15 +164,26 @@ async def _follow(output: Output, client: NodeClient, newest: int, wanted: Event
                     if not resumed:
                         output.say("Some events during the interruption are lost; new ones follow.")
                     problem = ""
+                case Provisional(entries=entries) if output.for_people:
+                    news = [entry for entry in entries if wanted.matches(entry) and (entry.at, entry.text) not in seen]
+                    seen.update((entry.at, entry.text) for entry in news)
+                    awaited.update(map(_subject_of, news))
+                    _print_entries(output, news)
+                case History(entry=entry) if entry.count == 1 and _subject_of(entry) in awaited:
+                    awaited.remove(_subject_of(entry))
                 case History(entry=entry) if wanted.matches(entry):
                     _print_entries(output, [entry])
+
+
+def _subject_of(entry: HistoryEntry) -> tuple[str, str | None]:
+    return entry.kind, entry.task or entry.node
 
 
 def _print_entries(output: Output, entries: list[HistoryEntry]) -> None:
     if not output.for_people:
         output.document(entries)
         return
-    for entry in entries:
+    for entry in in_order_of_time(entries):
         output.lines(event_lines(entry, output.width))
 
 

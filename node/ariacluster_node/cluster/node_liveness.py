@@ -264,6 +264,10 @@ class NodeStatuses:
             self._leading_since = self._clock.monotonic()
             self._dropped_at = {}
 
+    def has_reported_since_election(self, node: str) -> bool:
+        """Return whether this node leads, and has had a report from `node` since it began to."""
+        return self._leading_since is not None and self._reported_at.get(node, -math.inf) >= self._leading_since
+
     def views(self) -> list[NodeView]:
         """Return each member with its last report, and whether it is online."""
         now = self._clock.monotonic()
@@ -343,7 +347,7 @@ class NodeStatuses:
             online = False  # The node is stopping or going to sleep, so it must get no new tasks.
         vanished = False
         if self._leading_since is not None:
-            reported = self._reported_at.get(node, float("-inf")) >= self._leading_since
+            reported = self.has_reported_since_election(node)
             online = online and (node == self._replica.node_id or (reported and node not in self._disconnected))
             is_expected = member.sleeps or member.vote_released or report is None or report.stopping
             vanished = reported and not online and not is_expected
@@ -399,16 +403,16 @@ class LostNodeMonitor:
             if not (self.replica.is_active_leader and (status := self.replica.status)):
                 continue
             self.node_status.set_leading(True)
-            if commands := self._decide(status):
-                await self._propose(commands)
+            await self._propose(self._decide(status))
 
     async def _propose(self, commands: list[Command]) -> None:
-        try:
-            await self.replica.propose(commands)
-        except AriaClusterError as error:
-            log.info("member status not recorded", reason=error.detail)
-            return
         for command in commands:
+            try:
+                # Each command gets its own proposal, because that of a loss has the time at which the node went silent.
+                await self.replica.propose([command])
+            except AriaClusterError as error:
+                log.info("member status not recorded", reason=error.detail)
+                return
             match command:
                 case MarkLost(node, since):
                     log.info("node lost" if since else "node back", node=self.replica.state.name_of(node))
@@ -437,9 +441,19 @@ class LostNodeMonitor:
             forget_after=forget_after,
             cut_off=[node for node, at in self._cut_off_at.items() if now - at <= forget_after],
         )
+        commands = [self._with_silence_before_election(command, status) for command in commands]
         if status.term > state.term:
             commands.insert(0, _record_leader(status))
         return commands
+
+    def _with_silence_before_election(self, command: Command, status: ConsensusStatus) -> Command:
+        """Date the loss of the previous leader from its last message. This leader counts silence only from its election."""
+        election = _record_leader(status)
+        if not (isinstance(command, MarkLost) and command.since and command.node == election.predecessor):
+            return command
+        if self.node_status.has_reported_since_election(command.node):
+            return command
+        return MarkLost(command.node, command.since - election.after_ms)
 
 
 def _record_leader(status: ConsensusStatus) -> RecordLeader:

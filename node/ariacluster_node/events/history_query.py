@@ -1,7 +1,10 @@
 """Read and follow the history of events in the cluster state, and put its entries into words."""
 
-from collections.abc import Callable, Iterator, Sequence
+import heapq
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
+
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind, api_kind, shown_kind
@@ -12,6 +15,7 @@ from ariacluster.protocol.routes import DEFAULT_LIMIT
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.replica_mode import Mode
 from ariacluster_node.state.state_machine import ApplyResult
 
 Watcher = Callable[[Sequence[Entry]], None]
@@ -31,8 +35,9 @@ WITH_DETAIL = {
 class HistoryService:
     """Reads the history and passes new entries to watchers."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, unrecorded_incidents: Callable[[], Sequence[Entry]]) -> None:
         self._replica = replica
+        self._unrecorded_incidents = unrecorded_incidents
         self._watchers: list[Watcher] = []
         self._last_seq = 0
         replica.watch(self._on_applied)
@@ -57,22 +62,43 @@ class HistoryService:
             task: A task's id, or the start of one.
             node: A node's id or name.
             kinds: The kinds of entries to return; all if empty.
-            before: Only entries with a lower sequence number are returned.
+            before: Only entries with a lower sequence number are returned, and no provisional ones.
         """
         wanted = frozenset(map(parse_kind, kinds))
-        found: list[HistoryEntry] = []
         exact_task = self._replica.state.tasks.get(task or "")
-        for entry in self._before(before):
-            if len(found) == limit:
-                break
-            is_included = exact_task is not None and entry.includes(exact_task)
-            if (
-                (task is None or is_included or (entry.task and entry.task.startswith(task)))
-                and (node is None or node in (entry.node, entry.node_name))
-                and (not wanted or entry.kind in wanted)
-            ):
-                found.append(history_entry(entry.about(exact_task) if exact_task and is_included else entry))
-        return found
+
+        def matching(entries: Iterable[Entry]) -> Iterator[Entry]:
+            for entry in entries:
+                is_included = exact_task is not None and entry.includes(exact_task)
+                if (
+                    (task is None or is_included or (entry.task and entry.task.startswith(task)))
+                    and (node is None or node in (entry.node, entry.node_name))
+                    and (not wanted or entry.kind in wanted)
+                ):
+                    yield entry.about(exact_task) if exact_task and is_included else entry
+
+        numbered = list(islice(matching(self._before(before)), limit))
+        # A page ends with a numbered entry, because a client asks for the next page with the number of the last one.
+        room = limit - 1 if numbered else limit
+        provisional = list(islice(matching(self._local_entries()), room if before is None else 0))
+        return [*map(self._provisional_entry, provisional), *map(history_entry, numbered[: limit - len(provisional)])]
+
+    def provisional(self, limit: int) -> list[HistoryEntry]:
+        """Return the latest events that only this node knows because it has no leader, the oldest first."""
+        return [self._provisional_entry(entry) for entry in islice(self._local_entries(), limit)][::-1]
+
+    def _local_entries(self) -> Iterator[Entry]:
+        """Return the provisional events, newest first. They end with the first sign of a leader, so that none shows twice."""
+        replica = self._replica
+        if replica.fallback is None or replica.mode is not Mode.STANDALONE:
+            return iter(())
+        # The cluster already has some of the tasks if the leader was lost again during a hand-over.
+        of_tasks = (entry for entry in reversed(replica.fallback.events) if entry.task in replica.unsynced)
+        return heapq.merge(of_tasks, reversed(self._unrecorded_incidents()), key=lambda entry: entry.at, reverse=True)
+
+    def _provisional_entry(self, entry: Entry) -> HistoryEntry:
+        # With the latest number, a client that continues from this entry misses no event.
+        return replace(history_entry(entry), seq=self.newest, provisional=True)
 
     def since(self, seq: int) -> list[Entry] | None:
         """Return all entries after number `seq` in order; None if some of them are missing here."""

@@ -19,8 +19,8 @@ import structlog
 from ariacluster.domain.causes import Cause, cause_of
 from ariacluster.domain.errors import AriaClusterError, NotReady, Overloaded
 from ariacluster.domain.task import Task, TaskState
-from ariacluster.protocol.cluster_resources import NamedId, NodeResource
-from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Nodes, Summary
+from ariacluster.protocol.cluster_resources import HistoryEntry, NamedId, NodeResource
+from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Nodes, Provisional, Summary
 from ariacluster.protocol.task_resources import TaskResource
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
@@ -67,6 +67,9 @@ PULSE_TICKS = 10
 CATCH_UP_S = 2.0
 """Seconds that a new subscription waits for this node to catch up, if the subscriber has seen newer events elsewhere."""
 
+MAX_PROVISIONAL = 100
+"""The most provisional events in one message, which then has about 50 KB. `GET /history` has the older ones, too."""
+
 STOPPING = "The node is stopping. Subscribe on another one."
 
 
@@ -106,6 +109,8 @@ class Subscription:
         """Whether the subscriber has received the full list of nodes, so that sending changes is enough."""
         self.knows_summary = False
         """Whether the subscriber has received a summary, so that the next one is needed only after a change."""
+        self.provisional: list[HistoryEntry] = []
+        """The provisional events that the subscriber has received last."""
         self.last_event = 0
         """The number of the last history entry that the subscriber had seen, if it was ahead of this node; else 0."""
         self.ended = False
@@ -313,7 +318,19 @@ class EventHub:
             self._send_nodes()
         if is_tick or any(not subscription.knows_summary for subscription in self._subscribed_to("summary")):
             self._send_summary()
+        if is_tick:
+            self._send_provisional()
         await self._send_tasks(is_tick)
+
+    def _send_provisional(self) -> None:
+        subscriptions = self._subscribed_to("history")
+        entries = self.history.provisional(MAX_PROVISIONAL) if subscriptions else []
+        frame: EncodedFrame | None = None
+        for subscription in subscriptions:
+            if subscription.provisional != entries:
+                subscription.provisional = entries
+                frame = frame or encode_frame(Provisional(entries=entries))
+                subscription.put(frame)
 
     def _send_nodes(self) -> None:
         subscriptions = self._subscribed_to("nodes")
@@ -496,6 +513,7 @@ class EventHub:
         subscriptions = self._subscribed_to("history")
         if not subscriptions:
             return
+        self._send_provisional()  # These entries may replace provisional ones, which must be gone by then.
         for entry in entries:
             frame = _history_frame(entry)
             for subscription in subscriptions:

@@ -10,5 +10,5 @@ Invariants:
   node is the only target, or is always on and was receiving the files from a laptop.
 - Pausing or deleting a task never affects the other folders that keep its files.
 - A change is on disk before it is confirmed, and stays there until the cluster has committed it.
-- Local changes write no history, because the cluster numbers the events. The hand-over records their results.
+- Only the cluster numbers events. Local changes have a provisional history, until the hand-over records their results.
 """

@@ -25,6 +25,7 @@ from ariacluster_node.state.commands import (
     Fail,
     FinishDelivery,
     HandoffDone,
+    ImportTask,
     Move,
     Outcome,
     Pause,
@@ -60,6 +61,7 @@ from ariacluster_node.state.queries.same_files import MAX_SOURCES, files_hash
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.redownload import without_files
 from ariacluster_node.state.state_machine import ApplyResult, apply
+from ariacluster_node.state.task_events import note_of
 
 STOPPED = (TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED)
 
@@ -138,6 +140,8 @@ class LocalTable:
         The journal stores this as `LocalChange.is_foreign`. The set is needed besides, because a task leaves `changes` when it
         is handed over, and this node must go on running it if the leader is lost again before the hand-over is complete.
         """
+        self.history = _results_of(changes.values(), state)
+        """The events of the local changes. Their numbers mean nothing to the cluster."""
         for task_id, change in changes.items():
             _overlay(state, task_id, change)
         # The torrents of other nodes are out of reach, so they don't count as duplicates; see `_accept_duplicate`.
@@ -262,9 +266,9 @@ class LocalTable:
             self.changes[task.id] = replace(known, credentials=(known.credentials | sender) if after else sender)
 
     def _apply(self, proposal: Proposal) -> ApplyResult:
-        """Run the proposal through the state machine without writing history, and record the changed tasks."""
+        """Run the proposal through the state machine, and record the changed tasks. Its events go to the local `history`."""
         state = self.state
-        history, state.history = state.history, History()
+        history, state.history = state.history, self.history
         # This node has checked the credential, and its lock may be newer than that of the state.
         applied = apply(state, replace(proposal, credential=None))
         state.history = history
@@ -391,6 +395,15 @@ class LocalTable:
 def login_digest_of(state: ClusterState) -> bytes:
     """Return the digest of the cluster's lock; empty if it is open."""
     return state.lock.login_digest if state.lock else b""
+
+
+def _results_of(changes: Iterable[LocalChange], state: ClusterState) -> History:
+    """Return a history with the results of the changes from before a restart, as the hand-over will record them."""
+    history = History()
+    for task in sorted((change.task for change in changes if change.task), key=lambda task: task.updated_at):
+        if note := note_of(ImportTask(task, replaces=0), state.tasks.get(task.id), task, state.members):
+            history.append([note], at=task.updated_at, requested_by="", node_name_of=state.name_of)
+    return history
 
 
 def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:

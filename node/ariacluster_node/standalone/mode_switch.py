@@ -2,7 +2,7 @@
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import islice
 
@@ -24,6 +24,7 @@ from ariacluster_node.state import log_codec, merge_rules, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, Outcome, Proposal, Refusal
 from ariacluster_node.state.credential_encryption import reencrypt_task
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.replica_mode import Fallback
@@ -105,6 +106,10 @@ class Standalone(Fallback):
     @property
     def changes(self) -> dict[str, LocalChange]:
         return self._changes
+
+    @property
+    def events(self) -> Sequence[Entry]:
+        return self._table.history.entries if self._table else ()
 
     @property
     def queue(self) -> PendingQueue:

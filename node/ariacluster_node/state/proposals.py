@@ -10,6 +10,7 @@ from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import (
     Command,
+    MarkLost,
     Proposal,
     required_version,
 )
@@ -68,7 +69,7 @@ def build_proposals(commands: tuple[Command, ...], node_id: str, clock: Clock) -
 def _build_proposal(commands: tuple[Command, ...], node_id: str, clock: Clock) -> tuple[Proposal, bytes]:
     proposal = Proposal(
         id=secrets.token_hex(8),
-        at=clock.now(),
+        at=_time_of(commands, clock.now()),
         node=node_id,
         requested_by=CLIENT.get(),
         credential=CREDENTIAL.get(),
@@ -77,3 +78,11 @@ def _build_proposal(commands: tuple[Command, ...], node_id: str, clock: Clock) -
         version=required_version(commands),
     )
     return proposal, log_codec.encode_proposal(proposal)
+
+
+def _time_of(commands: tuple[Command, ...], now: int) -> int:
+    """Return the time for a proposal, which its events get in the history. A loss dates from when the node went silent."""
+    match commands:
+        case (MarkLost(since=since),) if since:
+            return min(since, now)
+    return now

@@ -1,6 +1,6 @@
 """The modes of a node's copy of the state, and what the node may do in each."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
@@ -9,6 +9,7 @@ from ariacluster_node.state.commands import (
     Outcome,
     Proposal,
 )
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.queue import PendingQueue
 
 
@@ -66,6 +67,10 @@ class Fallback(Protocol):
     @property
     def changes(self) -> Collection[str]:
         """The ids of the tasks whose changes the cluster doesn't have yet."""
+
+    @property
+    def events(self) -> Sequence[Entry]:
+        """The events of this node's local changes, the oldest first."""
 
     @property
     def queue(self) -> PendingQueue:

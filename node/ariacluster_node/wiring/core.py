@@ -274,7 +274,8 @@ class Wiring:
         self._create_lock()
         self.cluster_settings = SettingsService(self.replica, self.credentials, self.clock, self.hub_choice)
         self.notifications = Notifications(self.replica, self.credentials, self.adapters.notification_sender)
-        self.history = HistoryService(self.replica)
+        self.incidents = Incidents(self.replica, self.worker, self.engine.downloader, self.clock)
+        self.history = HistoryService(self.replica, self.incidents.unrecorded)
         self.event_hub = EventHub(
             self.replica, self.node_status, self.local_node, self.cluster_status, self.task_actions, self.history
         )
@@ -286,11 +287,10 @@ class Wiring:
 
     def node_services(self) -> list[Service]:
         """List the background services that run as long as the node does."""
-        incidents = Incidents(self.replica, self.worker, self.engine.downloader, self.clock)
         return [
             self.event_hub.run,
             self.counters.run,
-            incidents.run,
+            self.incidents.run,
             self.cluster_status.reachability.log_problems,
             self.home_networks.run,
             self.attention.run,

@@ -17,7 +17,7 @@ from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
 from ariacluster_node.state.commands import RecordIncident
-from ariacluster_node.state.history import MAX_DETAIL_CHARS
+from ariacluster_node.state.history import MAX_DETAIL_CHARS, Entry
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, until_next
 from ariacluster_node.worker.worker import Worker
@@ -37,6 +37,8 @@ class Incident(NamedTuple):
     detail: str
     at: float
     """When it happened, in monotonic seconds. The wall clock can't be used, because a wrong clock may be the incident."""
+    shown_at: int
+    """The time for the provisional history, in ms since the epoch."""
 
 
 class Incidents:
@@ -66,6 +68,12 @@ class Incidents:
                 await self._record()
             except AriaClusterError as error:
                 log.debug("incident not recorded yet", reason=error.detail)
+
+    def unrecorded(self) -> list[Entry]:
+        """Return the incidents that wait for a majority as entries without numbers, the oldest first."""
+        me = self._replica.node_id
+        name = self._replica.state.name_of(me)
+        return [Entry(0, at, kind, node=me, node_name=name, detail=detail) for kind, detail, _, at in self._waiting]
 
     def _check(self) -> None:
         replica, me = self._replica, self._replica.node_id
@@ -105,11 +113,13 @@ class Incidents:
             self._add(ends)
 
     def _add(self, kind: Kind, detail: str = "") -> None:
-        self._waiting.append(Incident(kind, shorten(detail, MAX_DETAIL_CHARS), self._clock.monotonic()))
+        self._waiting.append(
+            Incident(kind, shorten(detail, MAX_DETAIL_CHARS), self._clock.monotonic(), self._clock.now())
+        )
 
     async def _record(self) -> None:
         while self._waiting and not self._replica.stale:
-            kind, detail, at = self._waiting[0]
+            kind, detail, at, _ = self._waiting[0]
             age_ms = round((self._clock.monotonic() - at) * 1000)
             # An incident is dropped if the log can't store its detail, such as a path that is not UTF-8.
             with suppress(InvalidInput):

@@ -262,10 +262,18 @@ curl -N 'localhost:8000/events?topics=history'
 | `nodes` | every {PERIOD:.0f} s: changed fields of each node, with its `id`; all fields if `whole` is set |
 | `tasks` | tasks that you select with `watch=ID,ID` (at most {MAX_WATCHED:,}): first completely, then changed fields |
 | `history` | immediately: what happened, with a number (`id` of the server-sent event, `seq` of the entry) |
+| `provisional` | with the topic `history`, every 1 s if they have changed: the latest 100 events of a node without a leader |
 | `bye` | last: why the node ends the stream |
 
 Numbers are the same on all nodes. If you lose the connection, continue on any node with `Last-Event-ID` or `since`, and
 you miss nothing. Over a WebSocket you can change your selection at any time: `{{"watch": [IDS], "top": N}}`.
+
+Numbers follow the order in which events were recorded, and `at` says when they happened. So `node_lost` has a higher number
+than the election that it has caused, but an earlier time.
+
+A node without a leader can't number its events. `GET /history` lists them first, with `provisional: true` and the latest
+number. Each `provisional` frame replaces the one before, and `hello` clears it. Once there is a leader, these events disappear,
+and the cluster records their results, such as `task_completed`, under new numbers.
 
 After {HEARTBEAT_S:.0f} s without events, the node sends a comment or a ping. It disconnects clients that don't read for
 {

@@ -10,7 +10,6 @@ from ariacluster.domain.task import Copy, CopyRole, CopyState
 from ariacluster.protocol.cluster_resources import OnlyCopiesResource
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster_node.cluster.status.resources import OnlyCopies
-from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.peers.status_report import StatusReport
 from ariacluster_node.state.commands import MarkLost, Register, ReleaseVote, Remove
 from tests.support.cli import Run
@@ -43,7 +42,7 @@ async def test_only_an_unexpected_absence_is_a_problem(
     status = (await run("status")).out
     assert f"beta is {word}" in status and ("!" in status) is (word == "offline")
     assert f"which is {word}" in (await run("get", task)).err
-    [event] = HistoryService(site.leader().replica).query(kinds=["node_lost", "node_stopped"])
+    [event] = site.leader().services.history.query(kinds=["node_lost", "node_stopped"])
     assert event.kind == kind and word in event.text
 
 

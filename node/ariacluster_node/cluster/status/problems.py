@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 
-from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.event_kinds import LATE_KINDS, Kind
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Trouble
 from ariacluster.messages import message, message_or_text, split
@@ -179,7 +179,8 @@ class ClusterProblems:
     def _recent_election(self, gone: list[Member]) -> str:
         """Return the message about the latest election, if that has just replaced one of these nodes; else an empty string."""
         since = self.clock.now() - ELECTION_NEWS_MS
-        recent = takewhile(lambda entry: entry.at > since, reversed(self.replica.state.history.entries))
+        on_time = (entry for entry in reversed(self.replica.state.history.entries) if entry.kind not in LATE_KINDS)
+        recent = takewhile(lambda entry: entry.at > since, on_time)
         election = next((entry.detail for entry in recent if entry.kind is Kind.LEADER_ELECTED), "")
         _, values = split(election)
         return election if any(member.name == values.get("predecessor") for member in gone) else ""

@@ -172,7 +172,7 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     id: str
     """A random id, by which a proposal that enters the log twice is applied only once."""
     at: int
-    """The time on the proposing node's clock, in ms since the epoch."""
+    """The time on the proposing node's clock, in ms since the epoch. A single `MarkLost` has its `since` instead."""
     node: str
     """The id of the proposing node."""
     commands: tuple[Command, ...]
