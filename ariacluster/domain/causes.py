@@ -158,6 +158,7 @@ class Cause(Enum):
     """A change of the lock is saved, but not all nodes have confirmed it."""
 
     # Notifications
+    NOTIFICATION_FAILED = auto()
     NOTIFICATION_UNCONFIRMED = auto()
     """The target may have taken the message, so that sending it again could repeat it without end."""
 
@@ -278,6 +279,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.MAYBE_OUTDATED: ("cluster.outdated",),
     Cause.LOCK_UNCONFIRMED: ("auth.unconfirmed", "auth.unconfirmed_no_path"),
     Cause.NO_NODE_MAY_LIST: ("listing.no_tagged_node", "listing.pinned_node_away"),
+    Cause.NOTIFICATION_FAILED: ("notify.failed",),
     Cause.NOTIFICATION_UNCONFIRMED: ("notify.unconfirmed",),
 }
 """The exact codes of the messages that report each cause. A code has at most one cause, and most have none."""

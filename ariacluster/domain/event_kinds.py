@@ -30,6 +30,8 @@ class Kind(StrEnum):
     TASK_COMMAND_SUCCEEDED = "task_command_succeeded"
     TASK_COMMAND_FAILED = "task_command_failed"
     TASK_OUTDATED = "task_outdated"
+    TASK_SEEDING_STARTED = "task_seeding_started"
+    TASK_SEEDING_ENDED = "task_seeding_ended"
     FILES_KEPT = "files_kept"
     NODE_JOINED = "node_joined"
     NODE_LEFT = "node_left"
@@ -61,6 +63,9 @@ class Kind(StrEnum):
 
 FAILOVER_KINDS = (Kind.LEADER_ELECTED, Kind.TASK_CONTINUED, Kind.TASK_RESTARTED)
 """The kinds of events that tell how the cluster went on without a node."""
+
+SEEDING_KINDS = (Kind.TASK_SEEDING_STARTED, Kind.TASK_SEEDING_ENDED)
+"""The kinds of events about seeding, which version 0.1.0 doesn't know."""
 
 LATE_KINDS = frozenset(
     {

@@ -372,6 +372,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """`deliver_to` for people, with the name of a node instead of its id."""
     pinned_node_name: str | None = None
     """`node` for people, with the name of the node instead of its id."""
+    shared_until: datetime | None = None
+    """When the last share link expires. Null if there is none, or all have expired or were revoked."""
     copies: Copies | None = None
     locations: list[LocationResource] = []
     """The copies of the files, the best first. A copy is listed once for each node that reaches it."""

@@ -309,7 +309,7 @@ async def test_owner_sets_uses_and_removes_the_password(node: Node) -> None:
         await shows(owner, "Change password")
         await owner.page.get_by_label("Current password").fill(FIRST)
         await type_new_password(owner.page, SECOND)
-        await click(owner.page, "Change password")
+        await owner.page.get_by_role("button", name="Change password").dblclick(delay=50)
         await expect(owner.page.get_by_text("The new password is set.")).to_be_visible()
         owner.clean()
 

@@ -38,7 +38,7 @@ async def test_invalid_setting_keeps_other_changes(watched: Watched, cluster: Bu
     await page.go_back()
     for _ in range(2):  # the same error twice; the first one opens Advanced
         await page.get_by_role("button", name="Save").click()
-        await expect(page.locator(".ac-savebar")).to_contain_text("“soon” isn’t a duration")
+        await expect(page.locator("label", has=delay)).to_contain_text("“soon” isn’t a duration")
         await expect(delay).to_be_focused()
         await expect(attempts).to_have_value("9")
     assert await watched.violations() == []

@@ -151,6 +151,8 @@ class Store:
         """The tasks that any page watches, by id; see `watch`."""
         self.fastest: list[TaskResource] = []
         self.history: deque[HistoryEntry] = deque(maxlen=HISTORY_LENGTH)
+        self.provisional: list[HistoryEntry] = []
+        """The events that only this node knows, because it has no leader. They are newer than `history`."""
         self.speeds: SpeedHistoryResource | None = None
         """The speeds of the last minutes, for the charts."""
         self.colors: dict[str, int] = {}
@@ -189,7 +191,7 @@ class Store:
         self.last_event = self._clock()
         match frame:
             case events.Hello():
-                self.connected = True
+                self.connected, self.provisional = True, []
                 if not frame.resumed:
                     await self._load_history()
             case events.Summary():
@@ -201,6 +203,8 @@ class Store:
                 self._update_tasks(frame)
             case events.History():
                 self.history.append(frame.entry)
+            case events.Provisional():
+                self.provisional = frame.entries
             case events.Bye():
                 self._disconnect(frame.reason)
 
@@ -409,7 +413,7 @@ class Store:
             log.info("can't read the history", reason=str(error))
             return
         self.history.clear()
-        self.history.extend(reversed(entries))
+        self.history.extend(entry for entry in reversed(entries) if not entry.provisional)
 
 
 def access_state(status: StatusResource) -> tuple[str, str, int]:

@@ -452,6 +452,7 @@ def _option_facts(task: TaskResource, now: datetime) -> list[tuple[str, Text]]:
         ("prefers tags", format_pairs(task.prefer_tags)),
         ("options", format_pairs(task.options)),
         ("start after", _format_start(task.not_before, now) if task.not_before else None),
+        ("shared until", f"{task.shared_until.astimezone():%Y-%m-%d %H:%M}" if task.shared_until else None),
         ("source", f"a {task.document} file" if task.document else None),
         ("info hash", task.info_hash),
         ("secrets", ", ".join(task.secrets)),

@@ -52,6 +52,7 @@ from ariacluster_node.files.share_links import ShareLinks, hidden_members, node_
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name, best_error
 from ariacluster_node.state.api_resources import valid_https_url
 from ariacluster_node.state.cluster_state import drop_oldest
+from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.tasks.file_pages import FileQuery
 
 log = structlog.get_logger()
@@ -439,7 +440,8 @@ def _origin_of_link(request: web.Request, task: Task) -> str:
     members, is_https = services.replica.state.members, host_check.is_https(request.scheme, request.headers)
     me = members.get(services.replica.node_id, services.local_node.member)
     hidden = hidden_members(me.id, (latest.report for latest in services.node_status.reports().values()))
-    node = node_for_link(task, me, members.values(), hidden)
+    default_targets = {member.id for member in targets(services.replica.state.settings.deliver_to, members.values())}
+    node = node_for_link(task, me, members.values(), hidden, default_targets)
     # A name with a certificate or a reverse proxy may be the only one that the receiver of the link can reach.
     is_public = is_https or any(name in request.headers for name in _PROXY_HEADERS)
     keeps_host = is_public or not me.sleeps or node.id == me.id

@@ -25,6 +25,7 @@ UNLIMITED_AT_0 = ("speed_limit", "upload_limit", "origin_connections", "max_down
 
 WITH_DETAIL = {
     Kind.TASK_COMPLETED: "copy.delivered",
+    Kind.TASK_COPIED: "event.task_moved_files",
     Kind.TASK_CONTINUED: "event.task_continued_at",
     Kind.TASK_RESTARTED: "event.task_restarted_on",
     Kind.NODE_STOPPED: "event.node_asleep",
@@ -210,8 +211,17 @@ def _setting_change(name: str, value: str) -> str:
     setting = SETTINGS.get(name)
     if setting and setting.kind in ("size", "speed") and value != "0":
         return message("event.setting_size", label=label, size=value)
+    if choices := _labels_of_choices(name, value):
+        return message("event.setting_choices", label=label, choices=choices)
     if value in ("on", "off"):
         value = "event.setting_on" if value == "on" else "event.setting_off"
     elif not value or (value == "0" and name in UNLIMITED_AT_0):
         value = f"{label}.none" if f"{label}.none" in texts() else "event.setting_empty"
     return message("event.setting", label=label, value=value)
+
+
+def _labels_of_choices(name: str, value: str) -> list[str]:
+    """Return the message codes for a value that consists of choices, such as `download_failed,node_lost`; else none."""
+    group = "strategy" if name == "strategy" else f"set.{name}"
+    labels = [f"{group}.{api_kind(choice)}" for choice in value.split(",")]
+    return labels if name in ("strategy", "notify_on") and set(labels) <= texts().keys() else []

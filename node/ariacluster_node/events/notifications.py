@@ -71,6 +71,8 @@ class Notifications:
         self._sender = sender
         self._unrecorded: dict[str, MarkNotified] = {}
         """By target, the events that it has accepted, but that the log doesn't have as sent yet."""
+        self._failures: dict[str, str] = {}
+        """By target, the message that says why it has not got its latest notification."""
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
@@ -81,6 +83,14 @@ class Notifications:
             await self._wake.wait(backoff.next_delay(), at_least=PAUSE_S)
             if await self.send_pending():
                 backoff.reset()
+
+    def problem(self) -> str:
+        """Return a message about a target whose latest notification has failed, if this node leads; else an empty string."""
+        targets = self._replica.state.settings.notify_targets if self._replica.leads_tasks else ()
+        self._failures = {target: reason for target, reason in self._failures.items() if target in targets}
+        for target, reason in self._failures.items():
+            return message("notify.failed", target=redact_target(target, self._credentials), reason=reason)
+        return ""
 
     async def send_pending(self) -> bool:
         """If this node leads, send each target the events that it is missing. Return False if that must be tried again."""
@@ -107,6 +117,8 @@ class Notifications:
                     raise Conflict(
                         "notify.failed", target=redact_target(target, self._credentials), reason=reason, field="notify"
                     )
+                self._failures.pop(target, None)
+        self._wake()
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         state = self._replica.state
@@ -127,9 +139,12 @@ class Notifications:
             return True
         sent = MarkNotified(target, self._replica.state.notified[target], entries[-1].seq)
         if reason := await self._send(send, target, _describe(entries)):
+            self._failures[target] = reason
             log.warning("notification failed", target=redact_target(target, self._credentials), reason=to_text(reason))
             if cause_of(reason) is not Cause.NOTIFICATION_UNCONFIRMED:
                 return False
+        else:
+            self._failures.pop(target, None)
         self._unrecorded[target] = sent
         await self._record_sent(target)
         return True

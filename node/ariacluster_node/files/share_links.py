@@ -106,18 +106,25 @@ def hidden_members(own_id: str, reports: Iterable[StatusReport]) -> set[str]:
     return hidden
 
 
-def node_for_link(task: Task, me: Member, members: Iterable[Member], hidden: Container[str] = ()) -> Member:
+def node_for_link(
+    task: Task, me: Member, members: Iterable[Member], hidden: Container[str] = (), default_targets: Container[str] = ()
+) -> Member:
     """Return the node whose address a share link should have, so that the link works for as long as possible.
 
     Any node can serve the link, but only while a node with the files is online, too. The members with the ids in
-    `hidden` are avoided.
+    `hidden` are avoided. `default_targets` has the ids of those that get new files by the cluster's settings.
     """
     keeping = {copy.folder for copy in task.copies if copy.is_keeper and copy.state is not CopyState.DAMAGED}
+    leaving = {copy.replaces for copy in task.copies}
     # Skip link-local addresses (with "%"), which only work on the machine that has seen them.
     others = [member for member in members if member.id != me.id and "%" not in member.address]
     online = [me, *(member for member in others if not (member.lost_since or member.vote_released))]
-    holders = [member for member in online if member.folder in keeping]
+    online.sort(key=lambda member: member.drain_until is not None)  # A drained node is about to be switched off.
+    holders = [member for member in online if member.folder in keeping - leaving]
+    storing_servers = [member for member in online if member.id in default_targets and not member.sleeps]
     in_order_of_preference = [
+        # Files that are moved mostly go there, and the node that they leave may then be switched off.
+        *sorted(storing_servers, key=lambda member: member not in holders),
         *(member for member in holders if not member.sleeps),
         *([me] if me in holders else []),
         # A laptop changes its address, and serves only the other nodes when it is away from home.

@@ -179,6 +179,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True, o
     """Whether `peak_speed` may tell only how fast the servers were, because the node hasn't reached a limit of its own."""
     disk_id: str = ""
     """The `disk_id` of the download folder; empty if it is unknown."""
+    notify_problem: str = ""
+    """From the leader: why a target of notifications has not got the latest one, or empty."""
 
     @property
     def lan_speed(self) -> int:

@@ -65,8 +65,8 @@ class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
         """
         detail = self.detail
         is_about_other_task = self.details_differ and task.id != self.task
-        is_takeover = self.kind in (Kind.TASK_CONTINUED, Kind.TASK_RESTARTED)
-        if self.kind in (Kind.TASK_ASSIGNED, Kind.TASK_MOVED) or (is_takeover and is_about_other_task):
+        has_optional_detail = self.kind in (Kind.TASK_CONTINUED, Kind.TASK_RESTARTED, Kind.TASK_COPIED)
+        if self.kind in (Kind.TASK_ASSIGNED, Kind.TASK_MOVED) or (has_optional_detail and is_about_other_task):
             detail = ""
         elif is_about_other_task and self.kind is not Kind.TASK_COMPLETED:
             detail = message("event.one_of_several", n=self.count)

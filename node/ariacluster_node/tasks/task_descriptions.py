@@ -91,7 +91,7 @@ class TaskResources:
             fields["seeding_details"] = self._seeding.describe(task, progress)
         standalone_reason, standalone_fields = self._describe_standalone(task)
         reason = standalone_reason or reason
-        fields |= standalone_fields
+        fields |= standalone_fields | self._share_fields(task)
         if trouble := self.attention.trouble_of(task, self._judge):
             fields["attention"] = trouble.value
         if trouble is Trouble.NO_TARGET:
@@ -110,6 +110,9 @@ class TaskResources:
             fields |= {"warning": to_text(warning), "warning_code": warning}
         resource = task_resource(task, progress, self._names, reason, self._state.settings)
         return replace(resource, **fields) if fields else resource
+
+    def _share_fields(self, task: Task) -> dict[str, Any]:
+        return {"shared_until": to_datetime(task.shared_until)} if task.shared_until > self.now else {}
 
     def _describe_standalone(self, task: Task) -> tuple[str, dict[str, Any]]:
         """Return a message about how standalone mode affects the task (empty if there is none), and the fields about it."""
@@ -187,6 +190,9 @@ class TaskResources:
             return progress.tracker_message
         if (node := task.assigned_to) and (problem := next((c.problem for c in self._candidates if c.id == node), "")):
             return message("waiting.node", problem=problem)
+        has_left_its_node = task.result is not None and task.copy_in(task.result.folder) is None
+        if has_left_its_node and cause_of(task.reason) is Cause.NODE_CHOSEN:
+            return ""
         return placement.server_wait_reason(self._state, task, self.now) or self._slot_reason(task) or task.reason
 
     def _slot_reason(self, task: Task) -> str:

@@ -54,6 +54,7 @@ from ariacluster_node.cluster_settings.service import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notification_sender import NotificationSender
 from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.events.seeding_history import SeedingHistory
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.files.content_lookup import ContentLookup
 from ariacluster_node.files.folder_reconciler import FolderReconciler
@@ -274,6 +275,7 @@ class Wiring:
         self._create_lock()
         self.cluster_settings = SettingsService(self.replica, self.credentials, self.clock, self.hub_choice)
         self.notifications = Notifications(self.replica, self.credentials, self.adapters.notification_sender)
+        self.seeding_history = SeedingHistory(self.replica)
         self.incidents = Incidents(self.replica, self.worker, self.engine.downloader, self.clock)
         self.history = HistoryService(self.replica, self.incidents.unrecorded)
         self.event_hub = EventHub(
@@ -317,6 +319,7 @@ class Wiring:
             self.documents.run,
             self.usage.run,
             self.notifications.run,
+            self.seeding_history.run,
             self.sync_timer.run,
             self.known_keys.run,
             self.logins.run,
@@ -619,6 +622,7 @@ class Wiring:
             reserve=self.reserve,
             member_links=self.member_links,
             cache_problem=self.hooks.first_problem,
+            notify_problem=lambda: self.notifications.problem(),
             waiting_clients=lambda: self.newcomers.own_waiting_clients(),
             has_dht=self.settings.dht,
         )

@@ -142,6 +142,7 @@ class OwnReport:
     reserve: ReserveKeeper
     member_links: MemberLinks
     cache_problem: Callable[[], str]
+    notify_problem: Callable[[], str]
     waiting_clients: Callable[[], tuple[WaitingClient, ...]]
     has_dht: bool = True
 
@@ -179,6 +180,7 @@ class OwnReport:
             copies=self.reconciler.fetcher.progress(),
             undeleted=next(iter(self.reconciler.removals.undeleted.values()), ""),
             cache_problem=self.cache_problem(),
+            notify_problem=self.notify_problem(),
             routes=self.member_links.routes(),
             waiting=self.waiting_clients(),
             follower_problems=self.node_status.check_followers(),

@@ -60,7 +60,7 @@ async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode)
 async def test_online_node_is_removed_only_by_force(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     node.node_status.update(StatusReport(node=other.me.id))
-    with pytest.raises(Conflict, match="--force"):
+    with pytest.raises(Conflict, match="Stop it first"):
         await node.node_removal.remove("n", force=False)
     assert other.me.id in node.replica.state.members
     async with site.changing_voters():

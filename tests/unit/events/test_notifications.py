@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.messages import to_text
 from ariacluster.protocol.requests import SettingsPatch
+from ariacluster_node.events.history_query import event_message
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import MarkLost, Submit
 from tests.support.fakes.site import SPEC, FakeSite
@@ -88,3 +90,28 @@ async def test_hidden_target_can_be_kept(site: FakeSite) -> None:
     await services.cluster_settings.change(SettingsPatch(notify=shown.split()[1]))
     await services.notifications.send_pending()
     assert [url for url, _ in site.notification_sender.sent] == [TOPIC]
+
+
+async def test_failing_target_is_a_problem_until_it_works(site: FakeSite) -> None:
+    notifications = site.leader().services.notifications
+    site.notification_sender.down = {HOOK}
+    await notifications.send_pending()
+    assert "Can’t notify https://example.org/***" in to_text(notifications.problem())
+    assert "secret" not in notifications.problem()
+    site.notification_sender.down = set()
+    await notifications.send_pending()
+    assert notifications.problem() == ""
+
+
+async def test_removed_target_is_no_problem(site: FakeSite) -> None:
+    services = site.leader().services
+    site.notification_sender.down = {HOOK}
+    await services.notifications.send_pending()
+    await services.cluster_settings.change(SettingsPatch(notify=TOPIC))
+    assert services.notifications.problem() == ""
+
+
+async def test_history_names_the_chosen_events_in_words(site: FakeSite) -> None:
+    await site.leader().services.cluster_settings.change(SettingsPatch(notify_on="task_completed,node_lost"))
+    text = to_text(event_message(site.leader().replica.state.history.entries[-1]))
+    assert "A download is completed, A node goes offline" in text

@@ -2,6 +2,7 @@
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
+import msgspec
 import pytest
 
 from ariacluster.domain.errors import Conflict, NotFound
@@ -118,3 +119,15 @@ def test_link_avoids_a_node_behind_a_firewall_or_in_another_house(asked: str, ro
     task = Task(id=A, spec=SPEC, seq=1, created_at=0, updated_at=0, copies=(Copy(folder="workstation"),))
     hidden = hidden_members(asked, [StatusReport(node="nas", routes={"workstation": route})])
     assert node_for_link(task, members[asked], members.values(), hidden).name == chosen
+
+
+@pytest.mark.parametrize("why", ["default target", "move", "drain"])
+def test_link_avoids_a_node_that_the_file_is_likely_to_leave(why: str) -> None:
+    pi, nas = (Member(id=name, name=name, address="", port=1, raft_address="") for name in ("pi", "nas"))
+    copies = [Copy(folder="pi")]
+    if why != "default target":
+        copies.append(Copy(folder="nas", replaces="pi" if why == "move" else ""))
+    if why == "drain":
+        pi = msgspec.structs.replace(pi, drain_until=1)
+    task = Task(id=A, spec=SPEC, seq=1, created_at=0, updated_at=0, copies=tuple(copies))
+    assert node_for_link(task, pi, [pi, nas], default_targets={"nas"} if why == "default target" else ()) is nas

@@ -127,6 +127,15 @@ def test_every_text_is_used() -> None:
     assert {key for key in unused if key.removesuffix(".one") not in whole} == set()
 
 
+def test_texts_for_the_web_app_replace_messages_that_name_a_command() -> None:
+    replaced = {key.removeprefix("web."): text for key, text in ENGLISH.items() if key.startswith("web.")}
+    assert replaced
+    for key, text in replaced.items():
+        assert "`ariacluster" in ENGLISH[key]
+        assert "`" not in text
+        assert placeholders(text) <= placeholders(ENGLISH[key])
+
+
 def test_every_key_in_the_code_exists() -> None:
     text = "\n".join(path.read_text() for path in [*PYTHON, *SCRIPTS])
     called = set(re.findall(r"""\bt\(\s*["']([\w.-]+\w)["']\s*[,)]""", text))

@@ -217,6 +217,7 @@ class TaskDialogs(TaskActions):
             heading, text = t("task.share.ready"), f"{t(f'task.share.until.{lifetime}')} {advice}"
             with self._layout.client.content:
                 open_dialog(heading, text, fields=fields)
+            await self.on_change()
 
         options = [(key, t(f"task.share.{key}"), "") for key in LINK_LIFETIMES]
         fields = [

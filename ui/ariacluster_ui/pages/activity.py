@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
+from ariacluster.protocol.cluster_resources import in_order_of_time
 from ariacluster_ui.components import Activity
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
@@ -29,6 +30,8 @@ def build(layout: Layout) -> None:
             limit=PAGE_SIZE,
             before=query.get("before") if isinstance(query.get("before"), int) else None,
         )
-        return {"rows": [event_row(entry) for entry in entries], "ended": len(entries) < PAGE_SIZE}
+        # The pushes bring the provisional entries, and take them away again.
+        ordered = in_order_of_time(entry for entry in reversed(entries) if not entry.provisional)
+        return {"rows": [event_row(entry) for entry in reversed(ordered)], "ended": len(entries) < PAGE_SIZE}
 
     Activity(filters=EVENT_FILTERS).on_query("older", load_older)

@@ -46,8 +46,8 @@ class TaskPage:
         self._tasks = LatestTasks(layout.store)
         self._sent: str | None = None
         """The last JSON message that `_changes` has returned, kept so that an unchanged task is not sent twice."""
-        self._last_event_seq: int | None = None
-        """The number of the newest history entry that may concern this task, as of the last time its history was sent."""
+        self._history_version: object = None
+        """The latest history entry that may concern this task, as of the last time that its history was sent."""
         self._published: list[tuple[str, int]] = []
         """The path and size of each finished file in the download folder."""
         self._search = ""
@@ -147,7 +147,7 @@ class TaskPage:
 
     async def _send_all(self) -> None:
         """Send everything again when the Vue component is ready, because it has missed any earlier messages."""
-        self._sent, self._details_version, self._last_event_seq = None, None, None
+        self._sent, self._details_version, self._history_version = None, None, None
         self._send_task()
         await self._refresh()
 
@@ -184,14 +184,15 @@ class TaskPage:
 
     async def _send_history(self, task: TaskResource) -> None:
         """Send the browser the task's history, if the cluster's history has a new entry that may concern it."""
+        store = self._layout.store
         # An entry about several tasks doesn't name them all, so it may concern this one.
-        newest = max(
-            (entry.seq for entry in self._layout.store.history if entry.task == task.id or entry.count > 1), default=0
-        )
-        if newest == self._last_event_seq:
+        version = [entry for entry in (*store.history, *store.provisional) if entry.task == task.id or entry.count > 1][
+            -1:
+        ]
+        if version == self._history_version:
             return
         entries = await self._layout.store.client.history(task=task.id, limit=MAX_HISTORY)
-        self._last_event_seq = newest
+        self._history_version = version
         # Leave out assignments: they only explain the scheduler's choice, and the start that follows names the node, too.
         rows = [event_row(entry) for entry in entries if entry.kind != Kind.TASK_ASSIGNED]
         self._layout.send({"type": "task_history", "rows": rows})

@@ -34,6 +34,8 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_command_failed": ("triangle-alert", "error"),
     "task_not_reused": ("triangle-alert", "warn"),
     "task_outdated": ("triangle-alert", "warn"),
+    "task_seeding_started": ("arrow-up", "seeding"),
+    "task_seeding_ended": ("arrow-up", "plain"),
     "files_kept": ("shield", "warn"),
     "node_joined": ("log-in", "ok"),
     "node_left": ("log-out", "plain"),
@@ -113,6 +115,7 @@ def event_row(entry: HistoryEntry) -> dict[str, Any]:
         values = values | {"detail": refusal}
     return {
         "seq": entry.seq,
+        "provisional": entry.provisional,
         "at": round(entry.at.timestamp()),
         "kind": entry.kind,
         "icon": icon,

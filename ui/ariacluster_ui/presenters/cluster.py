@@ -17,8 +17,12 @@ WAITING = ("pending", "queued")
 WITHOUT_BANNER = (Cause.BACKING_OFF, Cause.NEEDS_ATTENTION)
 """The problems that get no banner, because the rows of the waiting downloads or a link in the header already show them."""
 
-MISSING_TARGETS = {Cause.NO_DEFAULT_TARGET: "deliver_to", Cause.NO_RULE_TARGET: "delivery_rules"}
-"""The setting that the user has to correct, for each problem about a missing target for files."""
+WRONG_SETTINGS = {
+    Cause.NO_DEFAULT_TARGET: "deliver_to",
+    Cause.NO_RULE_TARGET: "delivery_rules",
+    Cause.NOTIFICATION_FAILED: "notify",
+}
+"""The setting that the user may have to correct, for each problem about one."""
 
 JOIN_PROBLEMS = (Cause.NOT_JOINED, Cause.REMOVED, Cause.NEEDS_INVITATION, Cause.WRONG_SECRET)
 """The problems that get a Join button: there is another cluster, or this node was removed from its own."""
@@ -31,7 +35,7 @@ _COMMAND = re.compile(r"`((?:ariacluster|New-NetFirewallRule) [\w .:=,'-]+|sudo 
 
 
 def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
-    """Return the totals and problems of the cluster, which every page shows. Slots are counted only on online nodes."""
+    """Return the totals and problems of the cluster, which every page shows."""
     online = [node for node in nodes.values() if node.status != "offline"]
     counts = status.tasks_by_status
     leader = status.cluster.leader
@@ -56,8 +60,8 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "needs_attention": status.needs_attention,
         "attention_by_kind": status.attention_by_kind,
         "tasks_waiting": sum(counts.get(state, 0) for state in WAITING),
-        "slots_used": sum(min(node.used_slots, node.total_slots) for node in online),
-        "slots_total": sum(node.total_slots for node in online),
+        "slots_used": status.used_slots,
+        "slots_total": status.total_slots,
         "speed_limit": status.speed_limit,
         "slow_mode": status.slow_mode,
         "problems": problems(status, nodes),
@@ -156,8 +160,8 @@ def _reported(text: str, code: str, values: Values, nodes: Mapping[str, NodeReso
     cause = cause_of(code)
     if cause is Cause.NO_PATH:
         return problem | {"icon": "unplug", "to": "/nodes"}
-    if cause in MISSING_TARGETS:
-        return problem | {"setting": MISSING_TARGETS[cause]}
+    if cause in WRONG_SETTINGS:
+        return problem | {"setting": WRONG_SETTINGS[cause]}
     if cause in JOIN_PROBLEMS:
         problem["join"] = True
     if cause in (Cause.NODE_OFFLINE, Cause.NODE_GONE):

@@ -200,6 +200,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         ],
         "created": round(task.created_at.timestamp()),
         "updated": round(task.updated_at.timestamp()),
+        "shared_until": round(task.shared_until.timestamp()) if task.shared_until else None,
         "not_before": round(task.not_before.timestamp()) if task.not_before else None,
         "actions": allowed_actions(task),
     }
@@ -432,11 +433,6 @@ def _reason(task: TaskResource) -> str:
         # The task's own reason would also advise a retry, for which the page has a button.
         copy = task.damaged[0]
         return message_or_text(copy.reason_code, copy.reason_values, copy.reason)
-    # The node's texts for the next two cases name CLI commands. The page has buttons instead, and lists the skipped entries.
-    if cause is Cause.ENTRIES_SKIPPED:
-        return "task.reason.skipped"
-    if cause is Cause.SOURCE_CHANGED:
-        return "task.reason.changed"
     reason = message_or_text(task.reason_code, task.reason_values, task.error_message or task.reason)
     return refusal_in(reason) or reason
 

@@ -22,14 +22,17 @@ export function t(key, values = {}) {
   return text.replaceAll("`", "").replace(PLACEHOLDER, (_, name, kind) => formatValue(values[name] ?? "…", kind));
 }
 
+// A message that names a command has another text, `web.CODE`, if the web app has a button for that command.
+const tellMessage = (code, values) => t(`web.${code}` in texts ? `web.${code}` : code, values);
+
 // Turn a node's message, which is a code with values, into a sentence. Any other text is returned as it is.
 export function translate(message) {
   const [, code, values] = MESSAGE.exec(message) || [];
-  return code in texts ? t(code, JSON.parse(values || "{}")) : message;
+  return code in texts ? tellMessage(code, JSON.parse(values || "{}")) : message;
 }
 
 // Translate a message that is the value of a placeholder in another message.
-const nested = (message) => (message?.code ? t(message.code, message.values) : translate(String(message)));
+const nested = (message) => (message?.code ? tellMessage(message.code, message.values) : translate(String(message)));
 // Translate a nested message without its final period, so that it can be part of a sentence.
 const clause = (message) => nested(message).replace(/[. ]+$/, "");
 

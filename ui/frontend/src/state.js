@@ -77,12 +77,21 @@ const handlers = {
   ticket(message) {
     state.ticket = message.ticket;
   },
-  history(message) {
-    const newest = state.history[0]?.seq ?? 0;
-    const added = message.rows.filter((row) => row.seq > newest).reverse();
-    if (added.length) state.history = [...added, ...state.history].slice(0, MAX_HISTORY);
+  history({ rows, whole }) {
+    const numbered = state.history.filter((row) => !row.provisional);
+    const newest = Math.max(0, ...numbered.map((row) => row.seq));
+    const added = rows.filter((row) => whole || row.seq > newest).reverse();
+    const kept = whole ? olderThan(added, numbered) : state.history;
+    if (whole || added.length) state.history = [...added, ...kept].slice(0, MAX_HISTORY);
   },
 };
+
+// Return those history rows of `others` that were recorded before all of `rows`.
+// The rows are not sorted by their numbers, because an event such as the loss of a node is recorded after its effects.
+export function olderThan(rows, others) {
+  const oldest = Math.min(...rows.filter((row) => !row.provisional).map((row) => row.seq));
+  return others.filter((row) => row.seq < oldest);
+}
 
 // Register the only handler for the server's messages of a type. Return a function that removes the handler again.
 export function onMessage(type, handler) {

@@ -219,6 +219,8 @@ class ClusterProblems:
                 problems.append(message("copy.undeleted", node=node.name, error=report.undeleted))
             if report and report.cache_problem:
                 problems.append(message("hf_cache.problem", node=node.name, error=report.cache_problem))
+            if report and report.notify_problem:
+                problems.append(report.notify_problem)
         min_free = self.replica.state.settings.min_free
         problems += [
             message(

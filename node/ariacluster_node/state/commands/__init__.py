@@ -13,6 +13,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from ariacluster.domain.event_kinds import SEEDING_KINDS
 from ariacluster_node.state.commands.cluster_commands import (
     AcceptServerKeys,
     Invite,
@@ -162,6 +163,8 @@ def _version_of(command: Command) -> int:
         has_additions = lock.has_unconfirmed_members or any(token.scope == "read" for token in lock.tokens)
         return 4 if has_additions else 1
     if isinstance(command, Redirect) and command.keeps_tags:
+        return 4
+    if isinstance(command, RecordIncident) and command.kind in SEEDING_KINDS:
         return 4
     return COMMAND_SINCE.get(type(command), 1)
 

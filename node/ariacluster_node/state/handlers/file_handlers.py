@@ -280,7 +280,8 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     if command.arrived:
         is_new_copy = before.state is not CopyState.STORED and task.state is TaskState.COMPLETED
         if is_new_copy and (folder := folders.get(copy.folder)):
-            state.note(Kind.TASK_COPIED, folder.node_for(task).id, task=task)
+            left = folders.get(before.replaces)  # For a move, this is the folder that loses its copy.
+            state.note(Kind.TASK_COPIED, folder.node_for(task).id, left.node_for(task).name if left else "", task=task)
     if known is None:
         task = keepers.with_found_copy(task, copy, at)
     elif command.arrived:

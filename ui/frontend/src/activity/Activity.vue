@@ -3,6 +3,7 @@
 // The filter is in the URL (`show`, `node`).
 import { Icon, format, queryParams, setQuery, state, t, url } from "@/index.js";
 import { foldEvents } from "@/activity/outcomes.js";
+import { olderThan } from "@/state.js";
 import EventText from "@/activity/EventText.vue";
 
 const DAY_MS = 86400000;
@@ -20,8 +21,8 @@ export default {
     },
     node: () => queryParams().get("node") || "",
     rows() {
-      const newestOlder = this.older.length ? this.older[0].seq : -1;
-      return [...state.history.filter((row) => this.matches(row) && row.seq > newestOlder), ...this.older];
+      const latest = state.history.filter(this.matches);
+      return [...latest, ...olderThan(latest, this.older)];
     },
     days() {
       const days = [];
@@ -67,7 +68,8 @@ export default {
       if (this.loading || this.ended) return;
       this.loading = true;
       const { show, node, key } = this;
-      const query = { show, node, before: this.older.at(-1)?.seq ?? null };
+      const oldest = this.older.reduce((least, row) => Math.min(least, row.seq), Infinity);
+      const query = { show, node, before: this.older.length ? oldest : null };
       this.$emit("older", query, null, ({ result }) => this.addOlder(key, result));
     },
     // Add the answer for the filter with this `key`. It is null after an error.
@@ -139,7 +141,7 @@ export default {
         <h2>{{ day.name }}</h2>
       </div>
       <ol class="ac-list">
-        <li v-for="row in day.rows" :key="row.seq">
+        <li v-for="row in day.rows" :key="row.key">
           <component :is="row.to ? 'a' : 'div'" :href="row.to ? url(row.to) : null" class="ac-event">
             <time :datetime="new Date(row.at * 1000).toISOString()">{{ time(row.at) }}</time>
             <span :class="'ac-icon-tile ac-tone-' + row.tone"><Icon :name="row.icon" /></span>

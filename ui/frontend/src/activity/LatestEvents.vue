@@ -32,7 +32,7 @@ export default {
       </a>
     </div>
     <ul v-if="rows.length" class="ac-list">
-      <li v-for="row in rows" :key="row.seq">
+      <li v-for="row in rows" :key="row.key">
         <component :is="row.to ? 'a' : 'div'" :href="row.to ? url(row.to) : null" class="ac-feed-row">
           <span :class="'ac-icon-tile ac-tone-' + row.tone"><Icon :name="row.icon" /></span>
           <EventText :line="row" />

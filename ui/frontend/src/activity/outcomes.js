@@ -16,26 +16,23 @@ const identityOf = (row) =>
 
 // Replace the many takeovers of one failover with a row that counts them. The rows come with the newest first.
 function foldTakeovers(rows) {
-  const groups = [];
+  const groupOf = new Map();
   const open = new Map(); // the latest group of takeovers, by kind and node
-  for (const row of rows) {
+  for (const row of rows.filter(({ kind }) => TAKEOVERS.has(kind))) {
     const key = `${row.kind} ${row.node}`;
-    const group = open.get(key);
-    if (group && group[0].at - row.at < FAILOVER_S) {
-      group.push(row);
-    } else {
-      groups.push([row]);
-      if (TAKEOVERS.has(row.kind)) open.set(key, groups.at(-1));
-    }
+    if (!open.has(key) || open.get(key)[0].at - row.at >= FAILOVER_S) open.set(key, []);
+    open.get(key).push(row);
+    groupOf.set(row, open.get(key));
   }
-  const folded = groups.flatMap((group) => {
-    if (group.length <= MAX_TAKEOVER_LINES) return group;
-    const n = group.reduce((sum, row) => sum + row.count, 0);
-    const name = nodeName(group[0].node);
-    const text = `event.${group[0].kind} ${JSON.stringify({ n, node: name })}`;
-    return { ...group[0], text, name, task: null, to: "/downloads" };
+  return rows.flatMap((row) => {
+    const group = groupOf.get(row) ?? [];
+    if (group.length <= MAX_TAKEOVER_LINES) return row;
+    if (row !== group[0]) return [];
+    const n = group.reduce((sum, { count }) => sum + count, 0);
+    const name = nodeName(row.node);
+    const text = `event.${row.kind} ${JSON.stringify({ n, node: name })}`;
+    return { ...row, text, name, task: null, to: "/downloads" };
   });
-  return folded.sort((a, b) => b.seq - a.seq);
 }
 
 // Merge history rows, the newest first, into lines. Each line is the newest of its rows, and `times` is their number.
@@ -51,7 +48,8 @@ export function foldEvents(rows) {
     } else if (later && STEPS.has(row.kind)) {
       later.client ||= row.client;
     } else {
-      lines.push({ ...row, times: 1 });
+      // Provisional entries have no numbers of their own.
+      lines.push({ ...row, times: 1, key: row.provisional ? `provisional ${lines.length}` : row.seq });
       if (row.task && !later && (RESULTS.has(row.kind) || ATTEMPTS.has(row.kind))) latest.set(row.task, lines.at(-1));
     }
   }

@@ -28,20 +28,22 @@ export default {
         };
       });
     },
-    // The free space for new files. If files stay where they are downloaded, it is the sum of all disks. Otherwise each
-    // node of the destination gets every file, so the disk with the least free space counts.
+    // The free space for new files. If files stay where they are downloaded, it is the sum of all disks, each
+    // counted once. Otherwise each node of the destination gets every file, so the fullest disk counts.
     free() {
       const { nodes: names = [], scattered } = this.destination ?? {};
       const disks = Object.values(state.nodes)
         .filter((node) => names.includes(node.name) && node.status !== "offline")
-        .map((node) => ({ ...state.nodeStats[node.id], name: node.name }))
+        .map((node) => ({ ...state.nodeStats[node.id], name: node.name, id: node.disk_id }))
         .filter((disk) => disk.disk)
         .sort((a, b) => a.free - b.free);
       if (!disks.length) return { value: "—", used: 0, note: names.length ? t("kpi.offline", { node: names[0] }) : "" };
-      const counted = scattered ? disks : disks.slice(0, 1);
+      const isFirstOfItsDisk = (disk, index) => disks.findIndex(({ id }) => id === disk.id) === index;
+      const counted = scattered ? disks.filter(isFirstOfItsDisk) : disks.slice(0, 1);
+      const nodeCount = scattered ? disks.length : 1;
       const [free, total] = ["free", "disk"].map((field) => counted.reduce((sum, disk) => sum + disk[field], 0));
       const [value, unit] = format.sizeParts(free);
-      const note = t("kpi.on_nodes", { size: format.size(total), n: counted.length, node: disks[0].name });
+      const note = t("kpi.on_nodes", { size: format.size(total), n: nodeCount, node: disks[0].name });
       return { value, unit, note, used: 1 - free / total, tone: counted.at(-1).tone };
     },
     // A value that changes when the destination of new files may have changed: with the nodes, and with the settings.

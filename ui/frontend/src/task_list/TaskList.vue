@@ -73,6 +73,11 @@ const LONG_PRESS_PIXELS = 8; // A finger that moves further than this is scrolli
 // Remove the static rows that `add_preview` (pages/task_list.py) has put into the page's HTML.
 const removePreview = () => document.querySelector(".ac-preview")?.remove();
 
+// Toasts stay above the bar for selected rows, whose buttons may take several lines.
+const barSize = new ResizeObserver(([{ target }]) =>
+  document.body.style.setProperty("--ac-bulk-height", `${target.offsetHeight}px`),
+);
+
 function shortened(items) {
   const rare = RARE_ACTIONS.filter((id) => items.some((item) => item.id === id));
   const dropped = rare.slice(0, Math.max(0, items.length - MAX_MENU_ITEMS));
@@ -84,6 +89,7 @@ export default {
   components: { ColumnHeaders, ContextMenu, Icon, TaskRow, TaskToolbar },
   props: { actions: Object, allowed: Object, icons: Object, tabs: Object, defaultSorts: Object, pageSize: Number },
   emits: ["view", "action"],
+  setup: () => ({ barSize }),
   data: () => ({
     state,
     ids: [], // the ids of the page's tasks, in the order shown
@@ -641,7 +647,7 @@ export default {
         </template>
       </nav>
     </div>
-    <Transition name="ac-bulk">
+    <Transition name="ac-bulk" @enter="barSize.observe($event)" @leave="barSize.unobserve($event)">
       <div v-if="selectedCount" class="ac-bulk" role="toolbar" :aria-label="t('tasks.bulk_actions')">
         <b class="ac-num" aria-live="polite">{{ t("tasks.selected", { n: selectedCount }) }}</b>
         <button

@@ -53,10 +53,10 @@ export default {
     },
     repair: ({ task }) => REPAIRS.find((action) => task.actions.includes(action)),
     nodeReason: ({ task, reason }) => translate(task.node_reason) || reason || null,
-    // Whether to show a pill for each copy. For a single stored copy, the column "Node" is enough.
+    // Whether to show a pill for each copy. For a single stored copy on its own node, the column "Node" is enough.
     showCopies({ task }) {
       if (task.delivery?.waits || isLost(task)) return false; // The row's reason already names the node.
-      return task.copies.some((copy, index) => index > 0 || copy.state !== "stored");
+      return task.copies.some((copy, index) => index > 0 || copy.state !== "stored" || copy.node !== task.node);
     },
     // A paused or canceled folder is not synced, so its row doesn't promise that.
     schedule({ task }) {

@@ -319,6 +319,9 @@ export default {
             <span v-if="task.priority !== 'normal'" class="ac-tag">
               <Icon name="zap" />{{ t("priority." + task.priority) }}
             </span>
+            <span v-if="task.shared_until > state.now" class="ac-tag"
+              ><Icon name="external-link" />{{ t("task.share.active", { time: dateTime(task.shared_until) }) }}</span
+            >
             <span v-for="tag in task.tags" :key="tag" class="ac-tag">
               <Icon name="tag" />
               <bdi class="ac-truncate">{{ tag }}</bdi>
@@ -565,7 +568,7 @@ export default {
           <h2>{{ t("task.history") }}</h2>
         </div>
         <ul v-if="history && history.length" class="ac-list">
-          <li v-for="entry in history" :key="entry.seq">
+          <li v-for="entry in history" :key="entry.key">
             <div class="ac-feed-row">
               <span :class="'ac-icon-tile ac-tone-' + entry.tone"><Icon :name="entry.icon" /></span>
               <EventText :line="entry" />
