@@ -29,7 +29,7 @@ from ariacluster.protocol.conversion import convert
 from ariacluster.protocol.host_check import parse_origin
 from ariacluster.protocol.lock import MIN_PASSWORD_CHARS, check_new_password
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_UI_PORT
-from ariacluster.protocol.text_values import read_tags
+from ariacluster.protocol.text_values import read_tag_option, read_tags
 from ariacluster.text_files import read_text
 from ariacluster.toml_errors import BACKSLASH_ADVICE, explain_syntax_error
 
@@ -667,7 +667,8 @@ def normalize(values: Mapping[str, Any], source: str = COMMAND_LINE) -> dict[str
         if isinstance(tags, list) and not all(map(str.strip, texts)):
             raise _invalid("tags", source, "A tag is empty. Write KEY=VALUE.")
         try:
-            normalized["tags"] = read_tags(",".join(texts), "tags")
+            read = read_tag_option if isinstance(tags, list) else read_tags
+            normalized["tags"] = {key: value for text in texts for key, value in read(text, "tags").items()}
         except InvalidInput as error:
             raise _invalid("tags", source, error.detail) from None
     return normalized

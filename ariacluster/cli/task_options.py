@@ -18,7 +18,7 @@ from ariacluster.domain.task import ATTENTION, UNFINISHED_STATES, TaskState
 from ariacluster.domain.task_spec import PRIORITIES, Copies
 from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
-from ariacluster.protocol.text_values import read_tags, split_tags
+from ariacluster.protocol.text_values import read_tag_option, split_tags
 
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
@@ -242,7 +242,7 @@ def parse_tags(texts: Iterable[str] | None, hint: str) -> dict[str, str]:
     """
     tags: dict[str, str] = {}
     for text in texts or ():
-        if not (found := read_option(read_tags, text, hint)):
+        if not (found := read_option(read_tag_option, text, hint)):
             raise typer.BadParameter("It is empty. Write KEY=VALUE, or leave the option out.", param_hint=hint)
         tags |= found
     return tags

@@ -109,6 +109,13 @@ def read_tags(text: str, field: str) -> dict[str, str]:
     return tags
 
 
+def read_tag_option(text: str, field: str) -> dict[str, str]:
+    """Return the tags in the value of an option such as `--tag`. If that is one `KEY=VALUE`, its value may have commas."""
+    key, _, value = text.partition("=")
+    is_one_tag = key.strip() and "," not in key and "," in value and "=" not in value
+    return {key.strip(): value} if is_one_tag else read_tags(text, field)
+
+
 def split_addresses(text: str) -> list[str]:
     """Split URLs at white space, and at a comma or semicolon before `SCHEME://`.
 

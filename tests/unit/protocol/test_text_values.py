@@ -13,6 +13,7 @@ from ariacluster.protocol.text_values import (
     read_duration,
     read_size,
     read_speed,
+    read_tag_option,
     read_tags,
     split_addresses,
 )
@@ -108,6 +109,11 @@ def test_wrong_data_cap_is_refused_with_its_cause(text: str, code: str) -> None:
 )
 def test_tags_are_separated_by_commas_or_spaces(text: str, tags: dict[str, str]) -> None:
     assert read_tags(text, "tags") == tags
+
+
+def test_single_tag_of_an_option_may_have_commas() -> None:
+    assert read_tag_option("place=attic, left", "--tag") == {"place": "attic, left"}
+    assert read_tag_option("vpn=yes,gpu=yes", "--tag") == {"vpn": "yes", "gpu": "yes"}
 
 
 @pytest.mark.parametrize("text", ["gpu", "=yes", "vpn=yes, gpu"])
