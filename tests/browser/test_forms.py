@@ -95,16 +95,6 @@ async def test_field_asks_for_its_unit_and_shows_its_error_in_german(tab: Watche
     assert await tab.violations() == []
 
 
-async def test_error_of_a_hidden_field_opens_more_options(tab: Watched) -> None:
-    page = await tab.open("/?add=http://a.example/a.iso")
-    await button(page, "More options").click()
-    await page.get_by_label("Only nodes with tags").fill("gpu")
-    await button(page, "More options").click()
-    await button(page, "Add").click()
-    await expect(page.get_by_label("Only nodes with tags")).to_be_focused()
-    await expect(page.get_by_role("alert")).to_contain_text("isn’t a tag")
-
-
 async def test_click_beside_a_new_token_keeps_it(tab: Watched) -> None:
     page = await tab.open("/settings")
     await page.get_by_role("button", name="Create token").first.dblclick(delay=150)

@@ -108,7 +108,7 @@ async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp
         await page.locator("input[name=tags]").fill("gpu")
         await page.locator(".ac-add-more-options").click()
         await page.locator("dialog button[type=submit]").click()
-        await expect(page.locator(".ac-add-error")).to_be_in_viewport()
+        await expect(page.locator(".ac-field-error")).to_be_in_viewport()
         await expect(page.locator("input[name=tags]")).to_be_focused()
         await expect(page.locator("input[name=tags]")).to_have_attribute("aria-invalid", "true")
         # The footer of the dialog, which does not scroll, must not cover the field.

@@ -101,7 +101,7 @@ async def test_history_of_a_torrent_has_its_seeding(cluster: nodes.Cluster, brow
     (node.downloads / "film").write_bytes(b"film")
     async with visiting(browser, url_of(node)) as tab, tracker() as running:
         torrent = node.downloads.parent / "film.torrent"
-        torrent.write_bytes(make_torrent(node.downloads / "film", running.url).data)
+        torrent.write_bytes(make_torrent(node.downloads / "film", running.announce).data)
         options = ("--option", "seed-ratio=5", "--option", "check-integrity=true")
         assert (await ariacluster("add", str(torrent), "--node", node.name, *options, url=node.address)).code == 0
         [task] = await ask(node, "GET", "/tasks")

@@ -199,10 +199,11 @@ export default {
   methods: {
     t,
     url,
-    // Open the dialog, with the draft from before a reload unless the user brings a new `text` or `files`.
+    // Open the dialog, with the draft of an earlier time unless the user brings a new `text` or `files`.
     async open(text = "", files = []) {
       if (!this.shown) {
-        if (!text && !files.length) this.loadDraft();
+        if (text || files.length) this.reset();
+        else if (!this.text) this.loadDraft();
         this.shown = true;
         await this.$nextTick();
         this.folderOptions = this.$refs.folderOptions;
@@ -220,11 +221,15 @@ export default {
       Object.assign(this.values, values);
       this.checkText();
     },
+    // Close the dialog, but keep the draft, because Escape is easily pressed by mistake.
     close() {
       abandon(this.submission);
       this.shown = false;
       this.folderOptions = null;
       this.clearResult();
+    },
+    discard() {
+      this.close();
       this.reset();
     },
     checkText() {
@@ -373,23 +378,27 @@ export default {
         force,
         key: this.key,
       };
-      this.$emit("submit", form, this.submission, (answer) => this.showAnswer(form.key, answer));
+      this.$emit("submit", form, this.submission, (answer) => this.showAnswer(form, answer));
     },
     clearResult() {
       this.submission.error = null;
       this.rejected = [];
     },
-    // Show the answer to the form with this `key`.
-    showAnswer(key, { result, error }) {
-      const rejectedCount = result ? result.rejected.length + result.unlisted : 0;
-      if (key !== this.key) {
-        // The user has closed the dialog meanwhile.
-        const text = rejectedCount && `${t("add.rejected", { n: rejectedCount })}: ${result.rejected[0].reason}`;
-        if (text) showToast({ text, tone: "error" });
-      } else if (error) {
+    showAnswer(form, { result, error }) {
+      if (error) {
         if (error.code) this.key = newKey(); // An error without a code is a lost connection.
-      } else if (rejectedCount) this.showRejected(result);
-      else this.close();
+        return;
+      }
+      // The user may have closed the dialog meanwhile, or begun another list.
+      const isCurrent = form.key === this.key && form.text === this.text;
+      const [firstRejected] = result.rejected;
+      if (isCurrent && !firstRejected) this.discard();
+      else if (isCurrent && this.shown) this.showRejected(result);
+      else {
+        this.key = newKey();
+        const count = t("add.rejected", { n: result.rejected.length + result.unlisted });
+        if (firstRejected) showToast({ text: `${count}: ${firstRejected.reason}`, tone: "error" });
+      }
     },
     // Rejected links stay in the dialog, so that the user can correct them.
     showRejected({ text, added, rejected, unlisted }) {
@@ -593,7 +602,7 @@ export default {
       </div>
       <footer>
         <FormError class="ac-add-error" />
-        <button type="button" class="ac-button ac-subtle" @click="close">{{ t("cancel") }}</button>
+        <button type="button" class="ac-button ac-subtle" @click="discard">{{ t("cancel") }}</button>
         <button v-if="lacksSpace" type="button" class="ac-button" @click="submit(true)">{{ t("add.anyway") }}</button>
         <button type="submit" class="ac-button ac-primary" :disabled="busy || !canSubmit">
           <Icon name="download" />{{ submitLabel }}

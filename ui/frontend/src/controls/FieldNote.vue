@@ -18,7 +18,7 @@ export default {
     error: ({ submission, name }) => (submission.error?.field === name ? submission.error : null),
   },
   watch: {
-    error: { handler: "markField", flush: "post" },
+    error: "markField",
     value() {
       this.reading = "";
       clearTimeout(this.timer);
@@ -35,7 +35,8 @@ export default {
     clearTimeout(this.timer);
   },
   methods: {
-    markField(error) {
+    async markField(error) {
+      await this.$nextTick(); // The form may first have to show the field.
       const field = this.container.querySelector("input, select, textarea");
       field?.setAttribute("aria-invalid", !!error);
       if (!error) return;
