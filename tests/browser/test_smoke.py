@@ -45,6 +45,7 @@ EVENTS = [
             ("task_attempt_failed", "typo", "Typo failed on pi."),
             ("task_attempt_failed", "film", "Film failed on nas."),
             ("node_lost", None, "Pi is offline."),
+            ("node_lost", None, "Pi is offline."),
             ("task_completed", "film", "Film is done."),
             ("node_lost", None, "Pi is offline."),
             ("task_attempt_failed", "typo", "Typo failed on nas."),
@@ -103,10 +104,10 @@ async def test_pages_update_live(watched: Watched, cluster: BusySite) -> None:
     # A tab that misses a push loads the node's history again, so the rows are sent until the test has seen them.
     send_events = "rows => setInterval(() => ariacluster.receive({type: 'history', rows}), 100)"
     timer = await page.evaluate(send_events, EVENTS)
-    lines = ["Typo failed on nas. 2 times", "Pi is offline. 2 times", "Film is done."]
-    await expect(page.locator(".ac-feed li:nth-child(-n + 3) p")).to_have_text(lines)
+    lines = ["Typo failed on nas. 2 times", "Pi is offline.", "Film is done.", "Pi is offline. 2 times"]
+    await expect(page.locator(".ac-feed li:nth-child(-n + 4) p")).to_have_text(lines)
     await expect(page.locator(".ac-feed")).not_to_contain_text(re.compile("Film (was|failed)"))
-    await expect(page.locator(".ac-feed li:nth-child(4) p")).to_contain_text("took over 3 downloads.")
+    await expect(page.locator(".ac-feed li:nth-child(5) p")).to_contain_text("took over 3 downloads.")
     await page.evaluate("timer => clearInterval(timer)", timer)
     speed = page.locator(".ac-kpi-down .ac-kpi-number")
     before = await speed.text_content()
