@@ -49,7 +49,10 @@ def reading_of(unit: str, text: str) -> str:
     match unit:
         case "speed":
             # People know their internet connection in megabits, and would take `Mb/s` for that.
-            return t("reading.speed", speed=f"{units.format_size(value)}/s", bits=f"{round(value / 125_000, 2):g}")
+            speed, megabits = f"{units.format_size(value)}/s", round(value / 125_000, 2)
+            return (
+                t("reading.speed", speed=speed, bits=f"{megabits:g}") if megabits else t("reading.value", value=speed)
+            )
         case "duration":
             return t("reading.value", value=units.exact_duration(value))
         case "size":
