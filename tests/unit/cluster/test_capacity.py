@@ -4,11 +4,17 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster_node.cluster.status.capacity import disk_ids
+from ariacluster_node.cluster.status.capacity import count_slots, disk_ids
 from ariacluster_node.peers.status_report import NodeView, StatusReport
 from ariacluster_node.state.commands import Assign, Drain, Submit, UpdateSettings
 from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.joining import member_named
+from tests.support.resources import node as node_resource
+
+
+def test_offline_nodes_have_no_slots() -> None:
+    nodes = [node_resource("a"), node_resource("b", status="offline", used_slots=1), node_resource("c", total_slots=0)]
+    assert count_slots(nodes, 0) == (0, nodes[0].total_slots)
 
 
 async def test_node_that_takes_no_downloads_counts_only_with_those_it_runs() -> None:
