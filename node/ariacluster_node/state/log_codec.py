@@ -117,7 +117,7 @@ def _read(chunks: Iterable[bytes]) -> Iterator[Part]:
         except (msgspec.MsgspecError, ValueError) as error:
             tasks = _decode_tasks_individually(chunk)
             if tasks is None:
-                raise ValueError(f"The snapshot is damaged: chunk {number} cannot be decoded: {error}.") from None
+                raise ValueError(f"The snapshot is damaged: chunk {number} cannot be decoded.") from error
             yield tasks
 
 
