@@ -140,7 +140,7 @@ from ariacluster_node.worker.relays import RelayClient, RelayServer
 from ariacluster_node.worker.reuse import ContentSearch, ExistingFiles
 from ariacluster_node.worker.seeder import Seeder
 from ariacluster_node.worker.staging_index import StagingIndex
-from ariacluster_node.worker.status_reporting import OwnReport, OwnSpeeds, StatusReporter
+from ariacluster_node.worker.status_reporting import Notices, OwnReport, OwnSpeeds, StatusReporter
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
 
@@ -621,9 +621,9 @@ class Wiring:
             reconciler=self.folder_reconciler,
             reserve=self.reserve,
             member_links=self.member_links,
-            cache_problem=self.hooks.first_problem,
-            notify_problem=lambda: self.notifications.problem(),
-            waiting_clients=lambda: self.newcomers.own_waiting_clients(),
+            notices=lambda: Notices(
+                self.hooks.first_problem(), self.notifications.problem(), self.newcomers.own_waiting_clients()
+            ),
             has_dht=self.settings.dht,
         )
         self.status_reporter: StatusReporter = StatusReporter(

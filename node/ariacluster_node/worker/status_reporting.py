@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import msgspec
 import structlog
@@ -129,6 +130,14 @@ class OwnSpeeds:
         return task.state in (TaskState.DOWNLOADING, TaskState.DELIVERING)
 
 
+class Notices(NamedTuple):
+    """The fields of a `StatusReport` that ask a user to act, from services that have no part in downloading."""
+
+    cache_problem: str
+    notify_problem: str
+    waiting: tuple[WaitingClient, ...]
+
+
 @dataclass(kw_only=True)
 class OwnReport:
     """Asks the services of this node for the fields of its `StatusReport`."""
@@ -141,9 +150,7 @@ class OwnReport:
     reconciler: FolderReconciler
     reserve: ReserveKeeper
     member_links: MemberLinks
-    cache_problem: Callable[[], str]
-    notify_problem: Callable[[], str]
-    waiting_clients: Callable[[], tuple[WaitingClient, ...]]
+    notices: Callable[[], Notices]
     has_dht: bool = True
 
     def __post_init__(self) -> None:
@@ -159,6 +166,7 @@ class OwnReport:
         stats = await self._machine_stats(last)
         now = self.clock.monotonic()
         files = self.reconciler.fetcher.context.files
+        notices = self.notices()
         report = StatusReport(
             node=self._replica.node_id,
             disk_free=stats.disk_free,
@@ -179,10 +187,10 @@ class OwnReport:
             spares=self.worker.spares,
             copies=self.reconciler.fetcher.progress(),
             undeleted=next(iter(self.reconciler.removals.undeleted.values()), ""),
-            cache_problem=self.cache_problem(),
-            notify_problem=self.notify_problem(),
+            cache_problem=notices.cache_problem,
+            notify_problem=notices.notify_problem,
             routes=self.member_links.routes(),
-            waiting=self.waiting_clients(),
+            waiting=notices.waiting,
             follower_problems=self.node_status.check_followers(),
             is_private=self.member_links.is_private(),
             has_dht=self.has_dht,
