@@ -73,6 +73,8 @@ class Cause(Enum):
     """The quoted error has occurred at the target of a redirect."""
     GROUP_FILE_FAILED = auto()
     """The quoted error has occurred at one file of a group."""
+    WRONG_CHECKSUM = auto()
+    """A finished file doesn't have the checksum that the user has given. Its node keeps it if the task then fails."""
     ARIA2_CRASHED = auto()
     LOST_BEFORE_DELIVERY = auto()
     """The files were downloaded, but no node has them any more."""
@@ -214,6 +216,7 @@ CODES: dict[Cause, tuple[str, ...]] = {
     Cause.PROXY_FAILED: ("failure.proxy",),
     Cause.REDIRECT_FAILED: ("failure.redirected",),
     Cause.GROUP_FILE_FAILED: ("group.file_error",),
+    Cause.WRONG_CHECKSUM: ("failure.wrong_checksum",),
     Cause.ARIA2_CRASHED: ("failure.crashes",),
     Cause.LOST_BEFORE_DELIVERY: ("failure.undelivered",),
     Cause.REPOSITORY_GATED: ("failure.hub_gated",),
@@ -358,6 +361,11 @@ def lacks_login(message: str) -> bool:
 def withheld_server(message: str) -> str:
     """Return the server whose remembered login is withheld, if the message says so; else an empty string."""
     return str(_values_of(message).get("server", "")) if cause_of(message) is Cause.LOGIN_WITHHELD else ""
+
+
+def actual_checksum_in(message: str) -> str:
+    """Return the checksum that a file really has, if the message reports a `Cause.WRONG_CHECKSUM`; else an empty string."""
+    return str(_values_of(message).get("actual", "")) if cause_of(message) is Cause.WRONG_CHECKSUM else ""
 
 
 def http_status_in(message: str) -> int | None:

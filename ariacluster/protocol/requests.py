@@ -81,6 +81,7 @@ class TaskPatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     options: dict[str, Any] | msgspec.UnsetType = msgspec.UNSET
     headers: list[str] | msgspec.UnsetType = msgspec.UNSET
     checksum: str | msgspec.UnsetType | None = msgspec.UNSET
+    """If the download has failed because of its checksum, another one or null lets it go on with the file that it has."""
     priority: str | msgspec.UnsetType = msgspec.UNSET
     tags: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
     prefer_tags: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET

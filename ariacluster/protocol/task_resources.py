@@ -417,6 +417,10 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """The server whose remembered login the download waits for. `trust` gives the download a login of its own instead."""
     can_keep: bool = False
     """Whether the download has failed because its file looks like an error page, which `keep` accepts."""
+    can_correct_checksum: bool = False
+    """Whether the download has failed because of its `checksum`. An edit of that field then lets it go on."""
+    actual_checksum: str | None = None
+    """The checksum that the file has instead, if it is known. It is no proof that the file is right."""
     is_folder_link: bool = False
     """Whether the download has failed because its link leads to a folder, which `POST /groups` can add."""
     refused_key: ServerKey | None = None

@@ -2,11 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 import pytest
 
 from tests.bench.dispatch.links import start_cluster
-from tests.integration.gateway.downloading import messages
 from tests.support.waiting import until
 
 from . import available
@@ -18,9 +18,13 @@ from .test_handoff import RATE, SIZE, lan, others
 pytestmark = [pytest.mark.integration, pytest.mark.slow, available.needed]
 
 PATH = f"/bytes/{SIZE}/big"
-WRONG_CHECKSUM = "The file does not match its checksum."
+WRONG_CHECKSUM = "failure.wrong_checksum"
 
 Interruption = Callable[[Lab, Host, str], Awaitable[None]]
+
+
+def failure_codes(task: dict[str, Any]) -> list[str]:
+    return [failure["message_code"] for failure in task["failures"]]
 
 
 def damage_start(host: Host, task_id: str) -> None:
@@ -51,7 +55,7 @@ async def assert_starts_over(lab: Lab, origin: LanOrigin, task_id: str) -> None:
     """Assert that the task fails its checksum, and then completes with the right content."""
     origin.throttle(PATH, None)
     task = (await all_completed(lab, lab.hosts[0], [task_id], timeout=90))[task_id]
-    assert WRONG_CHECKSUM in messages(task)
+    assert WRONG_CHECKSUM in failure_codes(task)
     [holder] = found(lab.hosts, "big")
     is_right = await asyncio.to_thread((holder.downloads / "big").read_bytes) == origin.body(PATH)
     assert is_right
@@ -85,4 +89,4 @@ async def test_ranges_from_relays_are_checked(is_right: bool) -> None:
             return bool(task["failures"] or task["status"] == "completed")
 
         await until(is_judged, "the first attempt has ended")
-        assert messages(await owner.get(f"/tasks/{task_id}"))[:1] == ([] if is_right else [WRONG_CHECKSUM])
+        assert failure_codes(await owner.get(f"/tasks/{task_id}"))[:1] == ([] if is_right else [WRONG_CHECKSUM])

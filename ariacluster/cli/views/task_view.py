@@ -333,6 +333,12 @@ def next_steps(task: TaskResource) -> list[str]:
             f"try these files again: ariacluster retry {task.id}",
             *([f"or keep them anyway: ariacluster retry --keep {task.id}"] if task.can_keep else []),
         ]
+    if task.can_correct_checksum:
+        return [
+            f"if the checksum is wrong, correct it: ariacluster edit {task.id} --checksum TYPE=HEX",
+            f"if the file is damaged, download it again: ariacluster retry {task.id}",
+            f"or take the file unverified: ariacluster edit {task.id} --checksum ''",
+        ]
     if task.login_host:
         return [f"if you trust this host: ariacluster login {_login_arguments(task)} --user NAME"]
     steps = [f"add a new link: ariacluster relink {task.id} URL"] if task.needs_link else []

@@ -43,6 +43,7 @@ from ariacluster_node.aria2.interface import (
     FetchedDocument,
     ForbiddenName,
     Job,
+    Mismatch,
 )
 from ariacluster_node.aria2.linked_documents import Ended, Fault, Verdict, check_completed, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
@@ -725,13 +726,25 @@ def _with_checksum(running: _Running, download: Download, entry: Entry) -> Downl
         paths = [file.path for file in running.files]
         running.digests.close()
         download = replace(download, digests=running.digests.digests_of(paths))
-        return running.checksums.judge(download, paths, announced)
+        return replace(running.checksums.judge(download, paths, announced), mismatch=_mismatch_of(running))
     # aria2 chooses the name of a file from SFTP, which is therefore hashed only at its end.
     if download.status == "active" and (file := running.plain_file) and file.path:
         running.checksums.follow(file.path, announced, download.total, entry.length_without_gap)
         if running.job.checksum is None:  # A file with a checksum is published without digests.
             running.digests.follow(file.path, entry)
     return download
+
+
+def _mismatch_of(running: _Running) -> Mismatch | None:
+    """Describe the finished file of a job if it has turned out not to have the job's checksum."""
+    staged, remote = running.files[0], running.gateway.files
+    if not (actual := running.checksums.wrong_checksum_of(staged.path)):
+        return None
+    is_one_version = all(file.is_one_version for file in remote) and not running.gateway.uplinks.relayed_bytes
+    # A checksum replaces other checks. A job with a depth has followed a redirect, and has forgotten what that announced.
+    lacks_checks = running.job.depth or any(f.is_left_encoded or f.page_check.is_left_to_checksum for f in remote)
+    announced = remote[0].outranked_checksum if remote else ""
+    return Mismatch(staged, actual, is_one_version, "" if lacks_checks else announced or actual)
 
 
 def _batches_of(startable: Sequence[_Running]) -> list[list[_Running]]:

@@ -27,6 +27,18 @@ class FetchedDocument(NamedTuple):
     """The name and the size of the torrent or Metalink file itself."""
 
 
+class Mismatch(NamedTuple):
+    """A finished file that doesn't have the checksum of its job."""
+
+    file: StagedFile
+    actual: str
+    """The checksum that the file has, of the same type."""
+    is_one_version: bool
+    """Whether the bytes of this job are known to be of one version of the server's file."""
+    fallback: str
+    """See `RefusedFile.fallback`."""
+
+
 class Download(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a download as aria2 reports it, or of all downloads of a Metalink together.
 
@@ -51,6 +63,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     error_message: str = ""
     error_kind: FailureKind | None = None
     """The kind of failure, if the gateway knows the cause. `error_message` is then a message for users."""
+    mismatch: Mismatch | None = None
+    """The file, if the error is that it doesn't have the job's checksum."""
     refusal: Unavailable | None = None
     """For a group: the `NoRoom` error that has ended its attempt because the disk is too full."""
     seeding: bool = False

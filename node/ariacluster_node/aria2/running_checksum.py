@@ -34,7 +34,8 @@ class _FileHash:
     def __init__(self, checksum: str, path: Path, size: int) -> None:
         self.path, self.size = path, size
         self.length = 0
-        self._hash, self._expected = start_hash(checksum, size)
+        self._type = checksum.partition("=")[0]
+        self._hash, _ = start_hash(checksum, size)
 
     def extend(self, stop: int) -> bool:
         """Hash the bytes before the offset `stop`, and return whether the file has them all. Blocking."""
@@ -45,9 +46,9 @@ class _FileHash:
                 self.length += len(data)
         return self.length == stop
 
-    def matches(self) -> bool:
-        """Return whether the hash covers the whole file, and has the expected digest. Blocking."""
-        return self.length == os.stat(self.path).st_size and self._hash.hexdigest() == self._expected
+    def checksum(self) -> str:
+        """Return the file's checksum as `TYPE=DIGEST`; empty unless the hash covers the whole file. Blocking."""
+        return f"{self._type}={self._hash.hexdigest()}" if self.length == os.stat(self.path).st_size else ""
 
 
 class RunningChecksum:
@@ -65,6 +66,8 @@ class RunningChecksum:
     ) -> None:
         self._mismatch = mismatch
         self.has_passed = False
+        self.actual = ""
+        """The checksum that the complete file has; empty until that is known."""
         self.fault: Fault | None = None
         """The reason why the complete file has not passed: it has another checksum, or can't be read."""
         self._checksum, self._turn, self._on_verdict = checksum, turn, on_verdict
@@ -104,7 +107,8 @@ class RunningChecksum:
         try:
             await self._catch_up()
             assert self._hash is not None
-            self.has_passed = await asyncio.to_thread(self._hash.matches)
+            self.actual = await asyncio.to_thread(self._hash.checksum)
+            self.has_passed = self.actual == self._checksum
             if not self.has_passed:
                 # Without its control file, no later attempt resumes the wrong file.
                 await asyncio.to_thread(Path(f"{self._hash.path}{SUFFIX}").unlink, missing_ok=True)
@@ -144,6 +148,11 @@ class JobChecksums:
     def checked(self) -> int:
         """The bytes that have been hashed."""
         return sum(check.checked for check in self._checks.values())
+
+    def wrong_checksum_of(self, path: str) -> str:
+        """Return the checksum that a file has instead of the job's own; empty unless it has failed for that reason."""
+        check = self._checks.get(path)
+        return check.actual if self._own and check and check.fault else ""
 
     def follow(self, path: str, announced: Mapping[str, str], size: int, written: int) -> None:
         """Hash the new bytes of a running file, as in `RunningChecksum.follow`."""

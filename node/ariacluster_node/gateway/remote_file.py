@@ -172,6 +172,10 @@ class RemoteFile:
         self.page_check = PageCheck(spec, session.options, is_in_folder=bool(session.folder_link))
         self.announced_checksum = ""
         """The checksum that a server has announced, if the finished file must be verified with it; else empty."""
+        self.outranked_checksum = ""
+        """The checksum that a server has announced, even if the file is verified with its own instead; else empty."""
+        self.is_left_encoded = False
+        """Whether the file is saved with its content coding only because it has a checksum."""
         self.validator = ""
         """The strong ETag and date that the first link has sent, as in `Version.validator`."""
         self.address = ""
@@ -194,6 +198,7 @@ class RemoteFile:
         self._versions: Versions = {}
         """The versions of the bytes that aria2 has. They are looked up when the first response has settled the file's name."""
         self._is_named = self._has_sent = False
+        self._response_count = 0
         # If a Metalink now lists another size than the partial file has, aria2 gives up without a request. So that change must
         # be noticed here.
         sizes = {version.size for version in record.versions.get(spec.name, {}).values()}
@@ -210,6 +215,11 @@ class RemoteFile:
             return None
         usable = (mirror for mirror in self.mirrors if mirror.allows_more_requests and not mirror.error)
         return next((mirror for mirror in usable if self._versions[mirror.key].validator), None)
+
+    @property
+    def is_one_version(self) -> bool:
+        """Whether all bytes of this attempt are known to have the same version, without the help of a checksum."""
+        return not self.is_in_doubt and (bool(self.validator) or self._response_count <= 1)
 
     @property
     def is_repeatable(self) -> bool:
@@ -286,6 +296,9 @@ class RemoteFile:
         # up once it has the size, and asks for the rest at once.
         mirror.has_hung_up = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
         mirror.error, self._has_sent = None, True
+        self._response_count += 1
+        if self._session.wants_checksums and not response.is_decoded:
+            self.outranked_checksum = self.outranked_checksum or response.announced.checksum
         if wanted.start and mirror.sends_ranges is None:
             mirror.sends_ranges = True
         if not for_reader:
@@ -591,7 +604,8 @@ class RemoteFile:
             return 0 if has_decoded_size or is_encoded_twice(codings[0], response.head) else 1
         expects_gzip = self._session.options.get("http-accept-gzip") == "true"
         is_as_stored = size and self._spec.has_checksum and not (has_decoded_size or self._spec.metalink_size)
-        return len(codings) if is_as_stored and not expects_gzip else 0
+        self.is_left_encoded = bool(is_as_stored) and not expects_gzip
+        return len(codings) if self.is_left_encoded else 0
 
     def _is_archive(self, response: Response, coding: str) -> bool:
         """Return whether the file itself has this coding, by one of its names or by its type. A `table.csv` never has."""

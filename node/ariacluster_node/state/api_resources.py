@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from ariacluster import credential_detection
-from ariacluster.domain.causes import details_of, reports_stand_in
+from ariacluster.domain.causes import actual_checksum_in, details_of, reports_stand_in
 from ariacluster.domain.documents.file_selection import file_choice
 from ariacluster.domain.error_codes import LOCAL_SERVER, SSH_REFUSED, WHOLE_PAGE
 from ariacluster.domain.file_types import file_type
@@ -21,6 +21,7 @@ from ariacluster_node.peers.status_report import NodeView, Progress
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.retry import (
     awaited_login,
+    checksum_failure,
     final_failure,
     is_folder_link,
     login_host,
@@ -57,6 +58,7 @@ def task_resource(
     `names` maps node ids to names. `reason` is the message that explains the task's current state.
     """
     node = task.node if task.state is not TaskState.PENDING else None
+    mismatch = checksum_failure(task)
     return TaskResource(
         **_spec_fields(task, names),
         **_progress_fields(task, progress or _NO_PROGRESS),
@@ -90,6 +92,8 @@ def task_resource(
         awaited_login=awaited_login(task) or None,
         is_folder_link=is_folder_link(task),
         can_keep=can_keep(task),
+        can_correct_checksum=mismatch is not None,
+        actual_checksum=(actual_checksum_in(mismatch.message) or None) if mismatch else None,
         login_host=login_host(task),
         refused_key=ServerKey(*key) if (key := refused_key(task)) else None,
         info_hash=task.info_hash or None,

@@ -48,7 +48,7 @@ MAX_CONTENT_FAILURES = 2
 """A task fails once its content was wrong this many times, for example its checksum.
 
 One retry is allowed, because the file may have changed during the download. A task with several mirrors gets one retry with
-each.
+each. If the node knows that the file has not changed, it reports the first failure as permanent.
 """
 
 CRASH_WINDOW_MS = 5 * 60_000
@@ -76,6 +76,9 @@ MIN_PROGRESS = 1_048_576
 ARIA2_TRIES = 5
 """aria2's default of `max-tries`."""
 
+ONE_CONNECTION = {"split": "1", "max-connection-per-server": "1"}
+"""The options for a download whose checksum was wrong, because a server may mix up the parts of several connections."""
+
 DEFAULT_SETTINGS = ClusterSettings()
 
 
@@ -95,6 +98,12 @@ def final_failure(task: Task) -> Failure | None:
 def is_folder_link(task: Task) -> bool:
     """Return whether the task failed because its link leads to a folder."""
     return (last := final_failure(task)) is not None and cause_of(last.message) is Cause.FOLDER_LINK
+
+
+def checksum_failure(task: Task) -> Failure | None:
+    """Return the failure that has ended a single download, if another checksum than the user's may repair it."""
+    last = final_failure(task)
+    return last if last and last.code == WRONG_CHECKSUM and task.spec.checksum and not task.is_group else None
 
 
 def needs_login(task: Task) -> bool:
@@ -213,7 +222,7 @@ def mirror_to_try(task: Task) -> str | None:
 def connection_options(task: Task) -> dict[str, str]:
     """Return the options of aria2 that lower the task's connections because of its earlier failures."""
     if mirror_to_try(task):
-        return {"split": "1", "max-connection-per-server": "1"}
+        return ONE_CONNECTION
     if task.document and task.failures and task.failures[-1].code == CANNOT_RESUME:
         # aria2 knows the file sizes from the document, and so asks for ranges without testing whether the server supports them.
         return {"split": "1"}

@@ -24,6 +24,7 @@ from ariacluster_node.storage.interface import (
     ManifestFile,
     PublishRequest,
     Receipt,
+    RefusedFile,
     StagedFile,
     StagingFolder,
 )
@@ -72,6 +73,8 @@ class _Mark(msgspec.Struct, frozen=True):
     files: tuple[StagedFile, ...]
     boot: str = ""
     """The boot id while the files are not synced yet, which makes the mark invalid after a reboot. Empty once they are."""
+    refused: RefusedFile | None = None
+    """Set instead of `content` if the file has failed its checksum."""
 
 
 class _Sync(msgspec.Struct):
@@ -160,7 +163,9 @@ class FinishedDownloads:
             return StagingFolder(None, content_hash=manifest.content if manifest else None)
         mark = self._mark_of(task_id)
         is_there = data and mark and mark.files and all(os.path.lexists(data / file.path) for file in mark.files)
-        return StagingFolder(None, content_hash=mark.content if mark and is_there else None)
+        if not (mark and is_there):
+            return StagingFolder(None)
+        return StagingFolder(None, content_hash=mark.content, refused=mark.refused)
 
     def sync(self, request: PublishRequest) -> bool:
         """Mark the download as complete, and sync it. Return False if there is nothing to publish."""
@@ -386,7 +391,7 @@ class FinishedDownloads:
         return mark if mark.boot in ("", _boot_id()) else None
 
     def _mark_complete(self, request: PublishRequest, files: Sequence[StagedFile], boot: str = "") -> None:
-        mark = msgspec.json.encode(_Mark(request.content_hash, tuple(files), boot))
+        mark = msgspec.json.encode(_Mark(request.content_hash, tuple(files), boot, request.refused))
         # Go on if the disk is full or gone, because the mark only matters if the node stops now.
         with suppress(OSError, Unavailable):
             path = self._folder.work_folder(request.task_id) / _COMPLETE

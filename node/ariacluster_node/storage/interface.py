@@ -64,6 +64,22 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     """A hash of the task's fields that said which files it must have, and where. See `PublishRequest.files_hash`."""
 
 
+class RefusedFile(msgspec.Struct, frozen=True):
+    """A finished file that has failed its task's checksum. It stays in staging, in case the user corrects the checksum."""
+
+    request: int
+    """A hash of what was requested, apart from the checksum (`reconcile.request_hash`)."""
+    checksum: str
+    """The checksum that the file has failed last."""
+    attempt: int
+    """The attempt that has found this."""
+    fallback: str
+    """The checksum that the file must have if the user drops theirs: the one that its server has announced, or else its own.
+
+    Empty if the file must then be downloaded again, because the user's checksum has replaced other checks.
+    """
+
+
 class StagingFolder(NamedTuple):
     """The state of a task's staging folder on this node."""
 
@@ -76,6 +92,8 @@ class StagingFolder(NamedTuple):
 
     It keeps the files from being published if the task has been edited since.
     """
+    refused: RefusedFile | None = None
+    """Set instead of `content_hash` if the complete download has failed its checksum."""
 
 
 class OpenRequest(NamedTuple):
@@ -483,6 +501,8 @@ class PublishRequest(NamedTuple):
     """See `ManifestFile.is_public`."""
     digests: Mapping[int, bytes] = {}
     """For a single file: the digests of the blocks that were hashed while it arrived, by their numbers."""
+    refused: RefusedFile | None = None
+    """Only for `DownloadStorage.mark_complete`; see `StagingFolder.refused`."""
 
 
 class DownloadStorage(Protocol):
@@ -555,6 +575,12 @@ class DownloadStorage(Protocol):
 
         `checksum` (`TYPE=DIGEST`) is verified for a single file. Raises `InvalidInput` if a path leads out of the folder.
         """
+
+    async def mark_complete(self, request: PublishRequest) -> None:
+        """Flush a download to the disk, and record the request's `content_hash` or `refused` with it."""
+
+    async def checksum_of(self, task_id: str, checksum: str) -> str:
+        """Return the checksum that the task's complete file has, of the same type as `checksum`. This may take long."""
 
     async def sync(self, request: PublishRequest) -> None:
         """Prepare a download for publishing: record that it is complete, and flush it to the disk.

@@ -6,10 +6,12 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 import structlog
 
+from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import Task
 from ariacluster.host.files import is_link, replace, sync_path
@@ -18,6 +20,7 @@ from ariacluster_node.storage.check_results import Depth
 from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
     DownloadStorage,
     Incoming,
     Inventory,
@@ -30,9 +33,10 @@ from ariacluster_node.storage.interface import (
 )
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.publisher import Publisher, attempt
-from ariacluster_node.storage.safe_paths import DATA, list_tree, missing_folders, remove
+from ariacluster_node.storage.safe_paths import DATA, list_tree, missing_folders, open_regular, remove
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, discard_if_published
+from ariacluster_node.system.check_meter import checking, count_checked
 from ariacluster_node.system.concurrency import cancel_and_wait
 
 log = structlog.get_logger()
@@ -203,6 +207,31 @@ class LocalDownloadStorage(DownloadStorage):
             partial_downloads.arrange(data.with_name(_ARRIVING), data, inventory, checksum)
 
         await in_thread("storage.cannot_write", arrange)
+
+    async def mark_complete(self, request: PublishRequest) -> None:
+        def mark() -> None:
+            # Without the lock, a scan could find the old mark half replaced, and the file would be deleted.
+            with self._task_locks.of((request.task_id,)):
+                self._finished.sync(request)
+
+        await in_thread("storage.cannot_write", mark)
+
+    async def checksum_of(self, task_id: str, checksum: str) -> str:
+        def open_file() -> BinaryIO:
+            file = self._finished.files_of(PublishRequest(task_id, 0, ""))[0]
+            return open(open_regular(self._existing_data(task_id), file.path), "rb")
+
+        def hash_block() -> int:
+            hashed.update(block := file.read(BLOCK_BYTES))
+            count_checked(len(block))
+            return len(block)
+
+        with await in_thread("storage.cannot_read", open_file) as file, checking():
+            hashed, _ = start_hash(checksum, os.fstat(file.fileno()).st_size)
+            # Each block has its own call, so that the check can be cancelled.
+            while await in_thread("storage.cannot_read", hash_block):
+                pass
+        return f"{checksum.partition('=')[0]}={hashed.hexdigest()}"
 
     async def sync(self, request: PublishRequest) -> None:
         if not await self._sync(request):

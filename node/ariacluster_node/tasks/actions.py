@@ -20,6 +20,7 @@ from ariacluster.domain.errors import (
     StaleAttempt,
     TaskNotFound,
     UnknownOutcome,
+    by_code,
 )
 from ariacluster.domain.member import Member, RemovedMember
 from ariacluster.domain.task import DOWNLOADED, FINAL, CopyJob, CopyState, Task, TaskState, name_of
@@ -36,8 +37,10 @@ from ariacluster_node.files.location_resources import holder_gone
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import (
+    Assign,
     Cancel,
     Command,
+    Edit,
     Move,
     Pause,
     ReleaseCopy,
@@ -60,10 +63,11 @@ from ariacluster_node.state.keepers import refuse_taken_folder
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.queue import urgent_position
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.retry import checksum_failure
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.tasks.attention_index import AttentionIndex
-from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.tasks.submit import Submissions, valid_paths
 from ariacluster_node.tasks.task_descriptions import TaskResources, keeping_nodes, spared_keepers
 
 DROP_TIMEOUT_S = 5.0
@@ -123,7 +127,8 @@ class TaskActions:
             patch = msgspec.structs.replace(patch, priority="urgent")
         if patch.deliver_to and patch.deliver_to != task.spec.deliver_to:
             await self._prepare_for_keepers(task, patch.deliver_to)
-        await self.submissions.edit(task.id, patch, login=login)
+        if not await self._correct_checksum(task, patch):
+            await self.submissions.edit(task.id, patch, login=login)
         edited = self.find(task.id)
         if patch.first and edited.state in (TaskState.PENDING, TaskState.QUEUED):
             await self._put_first(edited)
@@ -372,6 +377,36 @@ class TaskActions:
         return TaskResources(self.replica, self.node_status, self.attention, self.clock.now(), self.why_unlinked)
 
     # -- inside -------------------------------------------------------------------------------------------------
+
+    async def _correct_checksum(self, task: Task, patch: TaskPatch) -> bool:
+        """Edit and retry a task that has failed its checksum, if the patch has another one. Return whether it has."""
+        if patch.checksum is msgspec.UNSET:
+            return False
+        await self.replica.sync_for_write(fall_back=True)  # This node may not know of the failure yet.
+        task, state = self.find(task.id), self.replica.state
+        if not checksum_failure(task) or (spec := self.submissions.patched(task, patch)).checksum == task.spec.checksum:
+            return False
+        corrected = msgspec.structs.replace(task.spec, checksum=spec.checksum)
+        commands: list[Command] = [Retry(task.id, corrected, spec_hash(task.spec))]
+        if patch != TaskPatch(checksum=patch.checksum):
+            spec = msgspec.structs.replace(spec, client_paths=valid_paths(task.spec, spec))
+            commands.append(Edit(task.id, spec, spec_hash(corrected)))
+        edit_count = len(commands)
+        # The leader might prefer a node with a free slot, which would download the file again. The check needs no slot.
+        holder = state.members.get(task.data_node or "")
+        may_start = spec.not_before <= self.clock.now() and state.downloads_left() > 0 and not self.replica.standalone
+        if (
+            holder
+            and may_start
+            and self.node_status.is_online(holder.id)
+            and holder.may_run(spec.node, spec.tags.items())
+        ):
+            reason = message("placement.chosen", node=holder.name, reasons=["placement.files"])
+            commands.append(Assign(task.id, task.attempt + 1, holder.id, reason, connections=self._connections(task)))
+        outcomes = await self.replica.propose(commands)
+        if refusal := next(filter(None, outcomes[:edit_count]), None):
+            raise by_code(refusal.code)(refusal.detail)
+        return True
 
     async def _put_first(self, task: Task) -> None:
         """Move a waiting task to the front of the queue. Its priority alone would leave it behind old and other urgent ones."""

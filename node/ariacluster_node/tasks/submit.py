@@ -245,7 +245,7 @@ class Submissions:
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
             spec = self.patched(task, patch, login)
-            if spelled := paths or _valid_paths(task.spec, spec):
+            if spelled := paths or valid_paths(task.spec, spec):
                 spec = msgspec.structs.replace(spec, client_paths=spelled)
                 task_validation.validate_size(spec)
             size = await self._size_of(spec, task)
@@ -668,7 +668,7 @@ def _check_route(old: TaskSpec, new: TaskSpec) -> None:
         raise InvalidInput("group.fixed_route", field="options")
 
 
-def _valid_paths(old: TaskSpec, new: TaskSpec) -> ClientPaths | None:
+def valid_paths(old: TaskSpec, new: TaskSpec) -> ClientPaths | None:
     """Return what remains true, after an edit, of the folder and file name as an aria2 client has spelled them."""
     if (paths := old.client_paths) and new.dir != old.dir:
         return ClientPaths(root=paths.root)

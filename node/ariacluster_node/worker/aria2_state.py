@@ -57,6 +57,8 @@ class PreparedTask(NamedTuple):
     folder: Path
     out: str | None = None
     """The name of the partial file to resume; None if there is none."""
+    was_refused: bool = False
+    """Whether the download replaces a file that has failed its checksum."""
 
 
 @dataclass(eq=False)
@@ -204,7 +206,7 @@ class Aria2State:
 
     async def _job(self, prepared: PreparedTask) -> Job:
         """Build the aria2 job for a task, with decrypted secrets and with its torrent or Metalink."""
-        task, folder, out = prepared
+        task, folder, out, was_refused = prepared
         spec = self.credentials.decrypt(self.logins.spec_of(task))
         if mirror := retry.mirror_to_try(task):
             spec = msgspec.structs.replace(spec, urls=(spec.urls[task.spec.urls.index(mirror)],))
@@ -216,6 +218,7 @@ class Aria2State:
         elif task.linked_document:
             with suppress(AriaClusterError):  # If no node can send the document now, aria2 requests the link again.
                 linked_document = await self.documents.file_of(task.linked_document, spec.options)
+        connection_options = retry.ONE_CONNECTION if was_refused else retry.connection_options(task)
         return Job(
             gid=task.id,
             urls=() if document else spec.urls,
@@ -223,7 +226,7 @@ class Aria2State:
             linked_document=linked_document,
             folder=folder,
             out=spec.out if not out or out == staging_name(spec.out or "") else out,
-            options={**spec.options, **retry.connection_options(task), **retry.try_options(task)},
+            options={**spec.options, **connection_options, **retry.try_options(task)},
             counts_tries=retry.counts_tries(task),
             headers=spec.headers,
             checksum=spec.checksum,

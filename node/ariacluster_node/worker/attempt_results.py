@@ -123,6 +123,11 @@ def download_failed(task: Task, download: Download) -> Fail:
     )
 
 
+def wrong_checksum(task: Task, actual: str) -> str:
+    """Return the message that the task's file has the checksum `actual` instead of the task's."""
+    return message("failure.wrong_checksum", expected=task.spec.checksum, actual=actual)
+
+
 def attempt_completed(task: Task, receipt: Receipt, download: Download | None = None) -> Complete:
     """Build the command that completes a task whose latest attempt has published the files in `receipt`."""
     result, copy = _reported(receipt)

@@ -1,7 +1,8 @@
 """Run the transfers that bring a task's data from another node instead of from its server, and track their progress.
 
 A transfer is either a hand-off of a partial download (`handoff.py`) or the reuse of a finished file (`reuse.py`), which may
-have to be searched for first. The check of a torrent's existing files counts as such a search.
+have to be searched for first. The check of a torrent's existing files counts as such a search, and so does that of a file
+whose checksum the user has corrected.
 """
 
 import asyncio
@@ -20,12 +21,12 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage import transfer
-from ariacluster_node.storage.interface import DownloadStorage, Incoming, Inventory, Source
+from ariacluster_node.storage.interface import DownloadStorage, Incoming, Inventory, RefusedFile, Source
 from ariacluster_node.system.check_meter import CheckMeter
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.worker.handoff import HandoffTarget
 from ariacluster_node.worker.reconcile import StartTransfer, Transfer
-from ariacluster_node.worker.reuse import ContentSearch, ExistingFiles, FileReuse, can_search
+from ariacluster_node.worker.reuse import ContentSearch, ExistingFiles, FileReuse, can_search, recheck
 
 log = structlog.get_logger()
 
@@ -122,15 +123,16 @@ class IncomingTransfers:
         task = self._replica.state.tasks.get(task_id)
         return task.size if task and task.holder and not task.source else transfer_bytes
 
-    def begin(self, task: Task, name: str = "") -> None:
+    def begin(self, task: Task, name: str = "", refused: RefusedFile | None = None) -> None:
         """Start a transfer: reuse the file of `task.source`, or else fetch the task's partial download, or else search.
 
-        `name` is the name under which a reused file will be published.
+        `name` is the name under which a reused file will be published. With `refused`, only check that file again.
         """
         assert self._group is not None  # The worker calls `attach` before it begins any transfer.
         # With a total, the task is reported as started. That keeps the leader from moving it to a node with a free slot.
-        self._states[task.id] = Transfer(attempt=task.attempt, total=task.size if task.checks_existing_files else 0)
-        self._work[task.id] = self._group.create_task(self._run(task, name))
+        total = task.size if refused or task.checks_existing_files else 0
+        self._states[task.id] = Transfer(attempt=task.attempt, total=total)
+        self._work[task.id] = self._group.create_task(self._run(task, name, refused))
 
     async def drop(self, task_id: str) -> None:
         """Cancel and forget the task's transfer. When this returns, the transfer no longer writes to the disk."""
@@ -139,11 +141,11 @@ class IncomingTransfers:
             await asyncio.wait({work})
         self._states.pop(task_id, None)
 
-    async def _run(self, task: Task, name: str) -> None:
+    async def _run(self, task: Task, name: str, refused: RefusedFile | None) -> None:
         """Run a transfer, and store how it has ended. After an unexpected error, the transfer is forgotten instead."""
         try:
             try:
-                length = await self._fetch(task, name)
+                length = await self._fetch(task, name, refused)
                 if length is not None:
                     log.info("transfer complete", task=task.id, holder=task.holder, bytes=length)
             except AriaClusterError as error:
@@ -165,12 +167,14 @@ class IncomingTransfers:
         finally:
             self._on_end()
 
-    async def _fetch(self, task: Task, name: str) -> int | None:
+    async def _fetch(self, task: Task, name: str, refused: RefusedFile | None) -> int | None:
         """Return the bytes that the transfer has brought; None if a search has found nothing."""
         receive = partial(self._receive, task)
         self._checks[task.id] = CheckMeter()
         try:
             with self._checks[task.id].measuring():
+                if refused:
+                    return await recheck(self._storage, task, refused)
                 if task.source:
                     return await self._reuse.fetch(task, name, receive)
                 if task.holder is None and task.checks_existing_files:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import structlog
@@ -15,22 +16,25 @@ from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster.timing import loop_time
-from ariacluster_node.aria2.interface import ForbiddenName
+from ariacluster_node.aria2.interface import ForbiddenName, Mismatch
+from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
 from ariacluster_node.state.queries.same_files import files_hash
 from ariacluster_node.state.queries.verdicts import taken_over_from
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.disk_account import NoRoom
-from ariacluster_node.storage.interface import OpenRequest, StagingFolder
+from ariacluster_node.storage.interface import OpenRequest, PublishRequest, RefusedFile, StagingFolder
 from ariacluster_node.worker.aria2_state import PreparedTask
 from ariacluster_node.worker.attempt_results import (
     Outcome,
     download_failed,
     file_info_command,
+    outcome_of,
     takeover_event,
     waits_for_login,
     waits_for_room,
     waits_for_torrent_node,
+    wrong_checksum,
 )
 from ariacluster_node.worker.background_checks import CheckKind, is_up_to_date
 from ariacluster_node.worker.completion import Completion
@@ -50,6 +54,8 @@ from ariacluster_node.worker.reconcile import (
     StartTransfer,
     StopTransfer,
     batch_by_kind,
+    file_to_recheck,
+    request_hash,
     task_of,
 )
 
@@ -208,6 +214,7 @@ class ActionRunner:
                 self._staging.invalidate()
                 outcomes[task.id] = folder if faulty else [attempt_failed(task, IO_ERROR, folder.message)]
                 continue
+            was_refused = self._staging.entries.get(task.id, StagingFolder(None)).refused is not None
             self._staging.entries[task.id] = StagingFolder(None)
             self._resumed.discard(task.id)
             try:
@@ -220,7 +227,7 @@ class ActionRunner:
                 if _continues_lost_attempt(task):
                     adopted_bytes = None if task.is_group else await self._storage.completed_bytes(task.id)
                     self._takeovers[task.id] = Takeover(task, adopted_bytes)
-                ready.append(PreparedTask(task, folder, name))
+                ready.append(PreparedTask(task, folder, name, was_refused))
             except AriaClusterError as error:
                 outcomes[task.id] = error
         ready = [prepared for prepared in ready if self._replica.is_assigned_here(prepared.task)]
@@ -333,7 +340,7 @@ class ActionRunner:
             return self._start_reuse(task)
         if task.holder is None:
             if self._replica.is_assigned_here(task):
-                self._transfers.begin(task)
+                self._transfers.begin(task, refused=file_to_recheck(self._staging.entries.get(task.id), task))
             return []
         if task.spec.urls and task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
             answer = self._checks.result(CheckKind.SERVERS, task)
@@ -376,6 +383,8 @@ class ActionRunner:
         if task.holder is not None and not task.source:
             return [HandoffDone(task.id, task.attempt)]
         transfer = self._transfers.states()[task.id]
+        if file_to_recheck(self._staging.entries.get(task.id), task):
+            self._staging.invalidate()  # The check has changed the folder's mark, or has deleted its file.
         if transfer.refusal:
             return [attempt_failed(task, error_codes.WRONG_CHECKSUM, transfer.refusal, permanent=True)]
         if transfer.succeeded:
@@ -392,10 +401,28 @@ class ActionRunner:
     # -- failures and clean-up ----------------------------------------------------------------------------------
 
     async def _report_failed(self, actions: Sequence[ReportFailed]) -> list[Outcome]:
-        return [self._failure_commands(action) for action in actions]
+        return [await outcome_of(self._failure_commands(action)) for action in actions]
 
-    def _failure_commands(self, action: ReportFailed) -> list[Command]:
+    async def _refuse_file(self, task: Task, checksum: str, mismatch: Mismatch, size: int) -> Command:
+        """Keep a file that doesn't have the task's `checksum`, and return the failure of its attempt."""
+        is_one_version = mismatch.is_one_version and task.id not in self._resumed
+        is_from_one_link = len(task.spec.urls) == 1 or retry.mirror_to_try(task) is not None
+        fallback = mismatch.fallback if is_one_version and is_from_one_link else ""
+        refused = RefusedFile(request_hash(task.spec), checksum, task.attempt, fallback)
+        with suppress(Unavailable):  # Without the mark, a correction downloads the file again.
+            request = PublishRequest(task.id, task.attempt, "", files=(mismatch.file,), refused=refused)
+            await self._storage.mark_complete(request)
+            self._staging.entries[task.id] = StagingFolder(None, refused=refused)
+        log.warning("wrong checksum", task=task.id, expected=checksum, actual=mismatch.actual)
+        # Another download would only bring the same bytes, unless they were pieced together or another mirror has others.
+        is_final = is_one_version and len(task.spec.urls) == 1
+        reason = wrong_checksum(task, mismatch.actual)
+        return attempt_failed(task, error_codes.WRONG_CHECKSUM, reason, fetched=size, permanent=is_final)
+
+    async def _failure_commands(self, action: ReportFailed) -> list[Command]:
         task, download = action
+        if download.mismatch and task.spec.checksum and not task.is_group:
+            return [await self._refuse_file(task, task.spec.checksum, download.mismatch, download.completed)]
         if isinstance(download.refusal, NoRoom):
             return [waits_for_room(task, download.refusal, download.refusal.needed + download.refusal.withheld)]
         if download.error_code == error_codes.LOGIN_WITHHELD:

@@ -19,7 +19,7 @@ from ariacluster_node.aria2.interface import Download, FetchedDocument
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.queue import overtakes, queue_key
 from ariacluster_node.state.retry import connection_failure, counts_tries
-from ariacluster_node.storage.interface import Receipt, StagingFolder
+from ariacluster_node.storage.interface import Receipt, RefusedFile, StagingFolder
 
 
 def content_hash(spec: TaskSpec) -> int:
@@ -33,6 +33,23 @@ def content_hash(spec: TaskSpec) -> int:
     links = spec.urls if KEEP_PAGE in spec.options else ()
     # The hash must not be 0, which stands for "no hash" on the disk.
     return short_hash((spec.checksum, sorted(options.items()), *links)) + 1
+
+
+def request_hash(spec: TaskSpec) -> int:
+    """Return a hash of all that decides which file a task gets from its server, apart from the checksum."""
+    return short_hash((content_hash(msgspec.structs.replace(spec, checksum=None)), *spec.urls))
+
+
+def file_to_recheck(folder: StagingFolder | None, task: Task) -> RefusedFile | None:
+    """Return the file that has failed an earlier checksum of the task, if it may pass the present one.
+
+    A retry with the same checksum downloads it again, because its bytes may be damaged.
+    """
+    refused = folder.refused if folder else None
+    if refused is None or refused.request != request_hash(task.spec) or not (task.spec.checksum or refused.fallback):
+        return None
+    # If the attempt is still the same, the node has stopped before it could report the failure.
+    return refused if refused.checksum != task.spec.checksum or refused.attempt == task.attempt else None
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,7 +68,7 @@ class Transfer(msgspec.Struct, frozen=True, kw_only=True):
     waits_for: str = ""
     """The id of another task that is downloading the same content, while this one waits for that."""
     refusal: str = ""
-    """A message if the task's server has another file than the one with the task's checksum."""
+    """A message if the task's server, or its refused file, has other content than the task's checksum says."""
 
 
 class AddDownload(NamedTuple):
@@ -71,7 +88,7 @@ class RemoveDownload(NamedTuple):
 class StartTransfer(NamedTuple):
     """Fetch the task's partial data, or the finished file of `Task.source`, from another node into an empty staging folder.
 
-    A task that has neither looks for its content by its checksum.
+    A task that has neither checks its refused file again, or looks for its content by its checksum.
     """
 
     task: Task
@@ -224,18 +241,21 @@ def plan(
                 fetching.add(task.id)
                 actions.extend(_fetch(task, folder, download, transfers.get(task.id), full))
                 continue
-            if task.id in searching:
+            has_download = download is not None and attempts.get(task.id) == task.attempt
+            rechecks = not has_download and file_to_recheck(folder, task) is not None
+            if rechecks or task.id in searching:
                 fetching.add(task.id)
-                actions.extend(_search(task, download, transfers.get(task.id), full))
+                actions.extend(_search(task, download, transfers.get(task.id), full and not rechecks))
                 continue
             is_published = folder is not None and folder.receipt is not None
-            if is_published or download is None or attempts.get(task.id) != task.attempt:
+            if is_published or download is None or not has_download:
                 if download is not None:
                     actions.append(RemoveDownload(task.id))  # aria2 must not use the folder while it is deleted.
                 if is_published:
                     actions.append(DeleteStaging(task.id))
                 if not full and task.id not in held:
-                    actions.append(AddDownload(task, discard_existing=is_published or task.data_node != node))
+                    is_useless = is_published or (folder is not None and folder.refused is not None)
+                    actions.append(AddDownload(task, discard_existing=is_useless or task.data_node != node))
             elif full and download.status in ("active", "waiting", "paused"):
                 actions.append(RemoveDownload(task.id))
             else:

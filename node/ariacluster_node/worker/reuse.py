@@ -15,6 +15,7 @@ from ariacluster.domain import aria2_options
 from ariacluster.domain.checksums import identifies_content
 from ariacluster.domain.documents.file_selection import selected_numbers
 from ariacluster.domain.documents.torrent import read_torrent
+from ariacluster.domain.error_codes import WRONG_CHECKSUM
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
@@ -30,6 +31,7 @@ from ariacluster_node.files.content_copies import copy_content
 from ariacluster_node.files.content_lookup import POLL_S, ContentLookup, Holder, Turn
 from ariacluster_node.files.link_check import Choice, LinkCheck, name_without_server
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.state.commands import Move, RecordIncident, Withdraw
 from ariacluster_node.state.file_locations import folders_of, is_wanted_in, senders_of
 from ariacluster_node.state.origin_servers import origins_of
@@ -45,6 +47,7 @@ from ariacluster_node.storage.interface import (
     InventoryFile,
     ManifestFile,
     PublishRequest,
+    RefusedFile,
     RowsRequest,
     Source,
     StagedFile,
@@ -52,6 +55,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.safe_paths import parts_of
 from ariacluster_node.system.concurrency import Throttle
 from ariacluster_node.tasks.document_replication import Documents
+from ariacluster_node.worker.attempt_results import wrong_checksum
 from ariacluster_node.worker.reconcile import content_hash
 
 SENT_BACK_S = 5.0
@@ -284,6 +288,23 @@ async def _has_partial_download(storage: DownloadStorage, task: Task) -> bool:
     with suppress(AriaClusterError):
         return bool(task.data_node and await storage.completed_bytes(task.id))
     return False
+
+
+async def recheck(storage: DownloadStorage, task: Task, refused: RefusedFile) -> int:
+    """Make the refused file the task's complete download if it has the task's new checksum, and return its size.
+
+    Raises `GatewayError` if it fails that checksum, too, and `NotFound` if it must be downloaded again.
+    """
+    wanted = task.spec.checksum or refused.fallback
+    actual = await storage.checksum_of(task.id, wanted)
+    request = PublishRequest(task.id, task.attempt, "")
+    if actual == wanted:
+        await storage.mark_complete(request._replace(content_hash=content_hash(task.spec)))
+        return task.size
+    if task.spec.checksum is None:
+        raise NotFound("failure.checksum")
+    await storage.mark_complete(request._replace(refused=replace(refused, checksum=wanted, attempt=task.attempt)))
+    raise GatewayError(WRONG_CHECKSUM, wrong_checksum(task, actual))
 
 
 def can_search(task: Task) -> bool:

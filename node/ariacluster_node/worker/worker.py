@@ -485,6 +485,7 @@ class Worker:
         downloads = {gid: self._aria2.downloads[gid] for gid in current if gid in self._aria2.downloads}
         folders = self._staging.entries.items()
         complete = {task_id for task_id, folder in folders if folder.receipt or folder.content_hash is not None}
+        complete |= {task.id for task in tasks if reconcile.file_to_recheck(self._staging.entries.get(task.id), task)}
         # A torrent needs room only once its existing files have turned out to be of no use.
         complete |= {task.id for task in tasks if task.checks_existing_files and self._transfers.searches(task)}
         return await self._space.reconcile(tasks, downloads, complete)

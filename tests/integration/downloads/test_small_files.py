@@ -79,7 +79,15 @@ async def test_small_files_survive_repeated_kills(tmp_path: Path) -> None:
             assert Path(file["path"]).parent == Path(DIRS[number % 3])
             lie[node.downloads / file["path"]] = content(number)
         assert len(lie) == whole
-        await until(lambda: not list((node.downloads / ".ariacluster").glob("?" * 16 + "/*")), "nothing is staged")
+
+        def staged() -> set[str]:
+            return {path.name for path in (node.downloads / ".ariacluster").glob("?" * 16 + "/*")}
+
+        spoiled = {task_id for task_id, number in numbers.items() if number in SPOILED}
+        await until(lambda: staged() == spoiled, "only the files with a wrong checksum are staged")
+        for task_id in spoiled:
+            await node.call("DELETE", f"/tasks/{task_id}")
+        await until(lambda: not staged(), "nothing is staged")
         files = [path for path in node.downloads.rglob("*") if path.is_file() and ".ariacluster" not in path.parts]
         there = {path: path.read_bytes() for path in files}
         assert there == lie

@@ -199,6 +199,8 @@ Headers and passwords are stored encrypted. Responses only list their names, in 
 To change a task, send the new values with `PATCH /tasks/{{id}}`; `null` removes a value (RFC 7396). The first characters of an
 id are enough if no other task has them, except in the URLs of files and archives.
 
+If a failed task has `can_correct_checksum`, another `checksum` or `null` [lets it go on](downloads.md#a-wrong-checksum).
+
 ## Choose the files of a torrent
 
 1. Add a magnet link or a link to a torrent, and set `pause-metadata` to `true` in its `options`.

@@ -153,6 +153,12 @@ class FakeDownloadStorage:
             raise Unavailable(f"Nothing is being received for task {task_id}.")
         self.staging[task_id] = {file.path: bytes(incoming.files[n]) for n, file in enumerate(inventory.files, 1)}
 
+    async def mark_complete(self, request: PublishRequest) -> None:
+        raise NotImplementedError("Only tests with real nodes refuse a file.")
+
+    async def checksum_of(self, task_id: str, checksum: str) -> str:
+        raise NotImplementedError("Only tests with real nodes refuse a file.")
+
     async def sync(self, request: PublishRequest) -> None:
         if request.task_id in self.staging and request.task_id not in self.receipts:
             self.content_hashes[request.task_id] = request.content_hash

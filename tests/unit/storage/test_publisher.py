@@ -322,7 +322,7 @@ async def test_refused_download_is_put_back_and_may_get_another_dir(
     [refusal] = await folders.publish_all([PublishRequest(A, 1, "locked", 7)])
     assert isinstance(refusal, Unavailable) and "Permission denied" in refusal.detail
     again = nodes.start(root)
-    assert (await again.list_staging())[A] == (None, False, 7)
+    assert (await again.list_staging())[A] == (None, False, 7, None)
     assert (await publish(again, A, 2, "")).attempt == 2
     assert below(root) == FILES | {"locked/": b""}
 

@@ -97,7 +97,7 @@ async def test_download_outlasts_the_absence_of_its_disk(folders: LocalDownloadS
     write(await folders.open(B, discard_existing=True, dir="usb"), {"film": b"1"})
     receipt = await publish(folders, B, 1, "usb")
     disk.unmount()
-    assert await folders.list_staging() == {A: (None, False, None), B: (receipt, False, None)}
+    assert await folders.list_staging() == {A: (None, False, None, None), B: (receipt, False, None, None)}
     with pytest.raises(Unavailable, match="not mounted"):
         await folders.open(A, discard_existing=False, dir=WORK.dir)
     assert os.listdir(disk.place) == []
@@ -145,7 +145,7 @@ async def test_download_waits_for_permission_and_room(
             await nodes.start(root).sync(WORK)
         [refusal] = await nodes.start(root).publish_all([WORK])
         assert isinstance(refusal, Unavailable) and reason in refusal.detail
-        assert (await nodes.start(root).list_staging())[A] == (None, False, 7)
+        assert (await nodes.start(root).list_staging())[A] == (None, False, 7, None)
 
     write(await nodes.start(root).open(A, discard_existing=True), {"film": bytes(600_000)})
     with monkeypatch.context() as patch:

@@ -6,6 +6,7 @@ from typing import Any
 
 from ariacluster.domain import path_patterns
 from ariacluster.domain.causes import refused_key_in
+from ariacluster.domain.checksums import normalize_checksum
 from ariacluster.domain.documents.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, InvalidTransition, NotEnoughSpace
 from ariacluster.domain.task_spec import PRIORITIES
@@ -68,6 +69,7 @@ class TaskDialogs(TaskActions):
         dialogs: dict[str, Callable[[TaskResource], None]] = {
             "move": self.move,
             "relink": self.relink,
+            "correct_checksum": self.correct_checksum,
             "log_in": self.trust,
             "trust": self.trust,
             "edit": self.edit,
@@ -245,6 +247,24 @@ class TaskDialogs(TaskActions):
         ]
         action = t("task.do.relink")
         open_dialog(t("task.relink.title"), t("task.relink.text"), action=action, submit=submit, fields=fields)
+
+    def correct_checksum(self, task: TaskResource) -> None:
+        """Open the dialog that corrects or drops the checksum that a download has failed."""
+
+        async def submit(values: dict[str, Any]) -> None:
+            checksum = None if values.get("drop") else normalize_checksum(str(values.get("checksum", "")))
+            if checksum in ("", task.checksum):
+                raise InvalidInput("task.checksum.unchanged", field="checksum")
+            editing = self._layout.store.client.edit(task.id, TaskPatch(checksum=checksum))
+            await self._finish(editing, t("task.done.correct_checksum", name=task.name))
+
+        actual = t("task.checksum.actual", checksum=task.actual_checksum) if task.actual_checksum else ""
+        fields = [
+            text_field("checksum", t("task.checksum"), task.checksum or "", help=actual, placeholder="sha-256=…"),
+            button_field("drop", t("task.checksum.drop"), t("task.checksum.drop_help")),
+        ]
+        heading, text = t("task.do.correct_checksum"), t("task.checksum.text")
+        open_dialog(heading, text, action=t("task.checksum.action"), submit=submit, fields=fields)
 
     def trust(self, task: TaskResource) -> None:
         """Open the dialog that continues a download with a login."""

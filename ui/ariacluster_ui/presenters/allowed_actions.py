@@ -46,6 +46,7 @@ ACTIONS: dict[str, Action] = {
     "move": Action("move", form=True),
     "verify": Action("shield"),
     "edit": Action("pencil", form=True),
+    "correct_checksum": Action("shield", form=True, bulk=False),
     "relink": Action("link", form=True, bulk=False),
     "sync": Action("refresh-cw", form=True, bulk=False),
     "replace_changed": Action("refresh-cw", form=True, bulk=False),
@@ -137,6 +138,8 @@ def _task_actions(task: TaskResource) -> list[str]:
         actions.insert(0, "download_first")
     if task.is_folder_link:
         actions.insert(0, "add_folder")
+    if task.can_correct_checksum:
+        actions.insert(0, "correct_checksum")
     if task.needs_login or task.awaited_login:
         actions.insert(0, "log_in")
     if task.refused_key:

@@ -456,6 +456,8 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
         return {"text": "task.advice.log_in", "actions": actions}
     if task.can_keep:
         return {"text": "task.advice.keep", "actions": ["relink", "keep"]}
+    if task.can_correct_checksum:
+        return {"text": "task.advice.checksum", "actions": ["correct_checksum", "retry"]}
     if task.needs_link:
         return {"text": "task.advice.link", "actions": ["relink"]}
     text = "task.advice.retry" if task.data_node else "task.advice.start_over"

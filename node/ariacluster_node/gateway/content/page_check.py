@@ -28,6 +28,8 @@ class PageCheck:
         """The kind of that page, if it is known."""
         self.is_index = False
         """Whether the file is a server's generated index of a folder."""
+        self.is_left_to_checksum = False
+        """Whether the file may be an error page, and has passed only because its checksum will tell."""
         self._spec, self._options, self._is_in_folder = spec, options, is_in_folder
         self._is_named_as_page = spec.listed is None and error_pages.names_page(spec.name)
         """Whether the user has chosen a name such as `page.html`, and so wants a page."""
@@ -68,6 +70,11 @@ class PageCheck:
                 raise self._error(name, response, seen)
             self.title = self._quote(response, seen)
         is_html = error_pages.is_html(seen.media_type, response.head)
+        if self._spec.has_checksum and not first:
+            unverified = PageCheck(
+                self._spec._replace(has_checksum=False), self._options, is_in_folder=self._is_in_folder
+            )
+            self.is_left_to_checksum |= is_html or unverified._seems_wrong(link, name, response, seen, is_page)
         if is_html and not self._is_known_file(link, name, response, seen, is_named=is_named):
             self._html_link, self._html_address = link, response.url
 

@@ -7,7 +7,7 @@ proposes a failure applies the rules (`with_verdict`), and the handlers only car
 import msgspec
 
 from ariacluster.domain import error_codes
-from ariacluster.domain.causes import http_status_in, names_server
+from ariacluster.domain.causes import Cause, cause_of, http_status_in, names_server
 from ariacluster.domain.task import Failure, FailureKind, Task, TaskState
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
@@ -45,6 +45,8 @@ def judge(state: ClusterState, task: Task, command: Fail | Release, at: int) -> 
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
         if back_to and isinstance(next_step, retry.GiveUp):
             next_step = retry.RetryAt(at + retry.MIN_DELAY_MS)
+        if isinstance(next_step, retry.GiveUp) and cause_of(command.message) is Cause.WRONG_CHECKSUM:
+            discard = False  # The file may be right, and the checksum wrong.
     has_run_long = task.state is not TaskState.QUEUED and at - task.updated_at >= retry.CRASH_WINDOW_MS
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,
