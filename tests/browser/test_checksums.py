@@ -23,8 +23,10 @@ async def test_checksum_is_corrected_or_dropped_in_a_dialog(tmp_path: Path, brow
             path = f"/bytes/100000/{name}.iso"
             task, right = await refused(cluster, origin.url(path)), f"sha-256={origin.sha256(path)}"
             page = await tab.open(f"/downloads/{task['id']}")
-            await expect(page.locator(".ac-task-error")).to_contain_text(f"{WRONG}, but the file has {right}")
-            await page.locator(".ac-task-error").get_by_role("button", name="Correct checksum").click()
+            await expect(page.locator(".ac-task-error dd")).to_have_text([WRONG, right])
+            if name == "dropped":
+                await tab.open("/downloads")
+            await page.locator(".ac-task-error, [data-task]").get_by_role("button", name="Correct checksum").click()
             dialog = page.get_by_role("dialog")
             field = dialog.get_by_role("textbox")
             await expect(field).to_have_value(WRONG)

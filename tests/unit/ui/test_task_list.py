@@ -72,6 +72,7 @@ class TestActions:
             "add_folder",
             "exclude_failed",
             "accept_skipped",
+            "correct_checksum",
         }
         assert by_status == ACTIONS.keys() - others - repairs - {"remove_copy", "download_first"}
 

@@ -177,6 +177,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "trusted_hosts": task.options.get(TRUSTED_HOSTS),
         "limits": [[name, limit_text(name, task.options)] for name in LIMITS if name in task.options],
         "checksum": task.checksum,
+        "actual_checksum": task.actual_checksum,
         "info_hash": task.info_hash,
         "dir": f"{task.dir}/{task.name}".lstrip("/") if task.group else task.dir,
         "skipped": skipped_rows(task.group.skipped) if task.group else [],

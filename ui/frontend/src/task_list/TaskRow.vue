@@ -20,7 +20,7 @@ import ProgressCells from "@/task_list/ProgressCells.vue";
 
 const KIND_ICONS = { magnet: "magnet", torrent: "magnet", metalink: "link", group: "folder" };
 // The actions that repair a download. A row always shows the first one that it allows, as a button with a label.
-const REPAIRS = ["accept_key", "add_folder", "log_in"];
+const REPAIRS = ["accept_key", "add_folder", "log_in", "correct_checksum"];
 
 export default {
   components: { CopyPills, Icon, NodeChip, ProgressCells },

@@ -387,6 +387,12 @@ export default {
           <Icon name="circle-alert" />
           <div>
             <p>{{ reason }}</p>
+            <dl v-if="task.actual_checksum">
+              <dt>{{ t("task.checksum.expected") }}</dt>
+              <dd class="ac-mono">{{ task.checksum }}</dd>
+              <dt>{{ t("task.checksum.found") }}</dt>
+              <dd class="ac-mono">{{ task.actual_checksum }}</dd>
+            </dl>
             <small>{{ t(task.advice.text) }}</small>
           </div>
           <button
