@@ -127,11 +127,11 @@ def test_every_text_is_used() -> None:
     assert {key for key in unused if key.removesuffix(".one") not in whole} == set()
 
 
-def test_texts_for_the_web_app_replace_messages_that_name_a_command() -> None:
+def test_texts_for_the_web_app_leave_out_a_command_or_values() -> None:
     replaced = {key.removeprefix("web."): text for key, text in ENGLISH.items() if key.startswith("web.")}
     assert replaced
     for key, text in replaced.items():
-        assert "`ariacluster" in ENGLISH[key]
+        assert "`ariacluster" in ENGLISH[key] or placeholders(text) < placeholders(ENGLISH[key])
         assert "`" not in text
         assert placeholders(text) <= placeholders(ENGLISH[key])
 

@@ -22,7 +22,7 @@ export function t(key, values = {}) {
   return text.replaceAll("`", "").replace(PLACEHOLDER, (_, name, kind) => formatValue(values[name] ?? "…", kind));
 }
 
-// A message that names a command has another text, `web.CODE`, if the web app has a button for that command.
+// A message has a shorter text, `web.CODE`, if it names a command or values that the web app shows by itself.
 const tellMessage = (code, values) => t(`web.${code}` in texts ? `web.${code}` : code, values);
 
 // Turn a node's message, which is a code with values, into a sentence. Any other text is returned as it is.
