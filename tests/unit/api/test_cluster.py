@@ -173,7 +173,7 @@ async def test_recover_explains_itself_and_requires_confirmation(
         assert [requested_by["name"] for requested_by in plan["missing"]] == ["m", "o"]
         assert "one download" in plan["consequences"][0] and "m and o" in plan["consequences"][1]
         for text, field in (({"confirm": "yes"}, "confirm"), ({"confirm": WELCOME.cluster_id, "now": True}, "now"),
-                            ({}, None), ({"confirm": ""}, "confirm")):  # fmt: skip
+                            ({}, "confirm"), ({"confirm": ""}, "confirm")):  # fmt: skip
             refused = await ask("POST", "/cluster/recover", text)
             assert (refused.status, refused.body["code"], refused.body.get("field")) == (400, "invalid_input", field)
         assert (await ask("POST", "/cluster/recover", plan, json=False)).status == 415
