@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import UTC, datetime
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -143,12 +144,11 @@ async def set_(
 
     They apply at once, survive restarts, and win over the node's own settings.
     """
+    parse_speed = partial(read_option, read_speed)
     patch = NodePatch(
         slots=msgspec.UNSET if slots is None else _parse_slots(slots),
-        download_limit=msgspec.UNSET
-        if download_limit is None
-        else read_option(read_speed, download_limit, "--download-limit"),
-        upload_limit=msgspec.UNSET if upload_limit is None else read_option(read_speed, upload_limit, "--upload-limit"),
+        download_limit=msgspec.UNSET if download_limit is None else parse_speed(download_limit, "--download-limit"),
+        upload_limit=msgspec.UNSET if upload_limit is None else parse_speed(upload_limit, "--upload-limit"),
         tags=_parse_tags(tags) if tags else msgspec.UNSET,
     )
     if patch == NodePatch():

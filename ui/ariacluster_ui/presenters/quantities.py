@@ -50,9 +50,9 @@ def reading_of(unit: str, text: str) -> str:
         case "speed":
             # People know their internet connection in megabits, and would take `Mb/s` for that.
             speed, megabits = f"{units.format_size(value)}/s", round(value / 125_000, 2)
-            return (
-                t("reading.speed", speed=speed, bits=f"{megabits:g}") if megabits else t("reading.value", value=speed)
-            )
+            if not megabits:
+                return t("reading.value", value=speed)
+            return t("reading.speed", speed=speed, bits=f"{megabits:g}")
         case "duration":
             return t("reading.value", value=units.exact_duration(value))
         case "size":
