@@ -32,6 +32,7 @@ from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_
 from ariacluster.protocol.text_values import read_tag_option, read_tags
 from ariacluster.text_files import read_text
 from ariacluster.toml_errors import BACKSLASH_ADVICE, explain_syntax_error
+from ariacluster.units import parse_duration
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 """A TCP port in the settings, where 0 lets the node choose."""
@@ -347,6 +348,9 @@ _CHOICES = {"hf_cache": ("on", "off")} | {
 }
 """The words from which a setting's value is chosen. Users may write them in any case."""
 
+_DURATIONS = ("pairing_time", "forget_after", "node_timeout")
+"""The settings in seconds, which may also have a unit."""
+
 
 def description(name: str) -> str:
     """Return the description of a setting, one sentence or two."""
@@ -599,6 +603,8 @@ def read_file(file: Path, overridden: Container[str] = ()) -> dict[str, Any]:
         raise ConfigError(f"{_capitalize(source)} is not valid TOML. Save it as UTF-8.") from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{_capitalize(source)} is not valid TOML in {explain_syntax_error(error)}") from None
+    except ValueError, RecursionError:
+        raise ConfigError(f"{_capitalize(source)} has a value that is too long or nested too deeply.") from None
     values = normalize({key: value for key, value in values.items() if key not in overridden}, source)
     for key, value in values.items():
         _check_name(key, source)
@@ -641,25 +647,29 @@ def _read_environment(environment: Mapping[str, str]) -> dict[str, Given]:
         key = name.lower()
         source = f"the environment variable {variable}"
         _check_name(key, source)
-        values = normalize({key: _parse_text(key, text)}, source)
+        values = normalize({key: text}, source)
         _convert(values, source)
         given[key] = Given(values[key], source)
     return given
 
 
-def _parse_text(key: str, text: str) -> str | list[str]:
-    """Split a list at commas and white space. `normalize` parses tags, and `_convert` numbers and booleans."""
+def _parse_text(key: str, text: str) -> Any:
+    """Return the choice, list or duration that a setting's text stands for; else the text. `_convert` reads the rest."""
+    if text.lower() in _CHOICES.get(key, ()):
+        return text.lower()
     if FIELDS[key].default_factory is list:
         return text.replace(",", " ").split()
-    return text.strip() if key == "tags" else text
+    if key in _DURATIONS and (seconds := parse_duration(text)) is not None:
+        return seconds
+    return text
 
 
 def normalize(values: Mapping[str, Any], source: str = COMMAND_LINE) -> dict[str, Any]:
-    """Return raw settings with their choices in lower case, and with tags that are text as a dict. Raises `ConfigError`."""
+    """Return raw settings with the choices, lists, durations and tags that their texts stand for. Raises `ConfigError`."""
     normalized = dict(values)
     for key, value in values.items():
-        if isinstance(value, str) and value.lower() in _CHOICES.get(key, ()):
-            normalized[key] = value.lower()
+        if isinstance(value, str) and key in FIELDS:
+            normalized[key] = _parse_text(key, value)
     tags = values.get("tags")
     texts = [tags] if isinstance(tags, str) else tags
     if isinstance(texts, list) and all(isinstance(text, str) for text in texts):
@@ -689,7 +699,14 @@ def _invalid(key: str | None, source: str, reason: str) -> ConfigError:
 def _check_name(key: str, source: str) -> None:
     if key in FIELDS:
         return
-    if (name := key.lower().replace("-", "_")) in SETTINGS.keys() - FIELDS.keys():
+    name = key.lower().replace("-", "_")
+    if name == "download_limit":
+        raise ConfigError(
+            f"The cluster stores the speed limits of its nodes. Remove {key} from {source}, start the node, and run "
+            "`ariacluster node set NODE --download-limit SPEED`.",
+            field=key,
+        )
+    if name in SETTINGS.keys() - FIELDS.keys():
         assignment = f"{name}.HOST=N" if SETTINGS[name].kind == "limits" else f"{name}=VALUE"
         raise ConfigError(
             f"{name} is a setting of the cluster, not of one node. Remove it from {source}, start the node, and run "

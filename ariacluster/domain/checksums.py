@@ -7,6 +7,8 @@ from typing import cast
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
 """The hash types of aria2's option `checksum`, with their length in hex digits."""
 
+_TYPES_BY_LENGTH = {length: kind for kind, length in DIGESTS.items()}
+
 GIT_BLOB = "git-sha-1"
 """The kind of checksum that is a file's id in Git. It also covers a header with the file's size."""
 
@@ -22,8 +24,14 @@ def identifies_content(checksum: str | None) -> bool:
 
 
 def normalize_checksum(checksum: str) -> str:
-    """Return a checksum as tasks store it: in lower case, and with `sha-256` for `sha256`."""
-    return re.sub(r"^sha(\d)", r"sha-\1", checksum.strip().lower())
+    """Return a checksum as tasks store it: in lower case, and with `sha-256=` for `sha256=` or `sha256:`.
+
+    A bare digest gets the type that has its length.
+    """
+    checksum = checksum.strip().lower()
+    if re.fullmatch("[0-9a-f]+", checksum) and len(checksum) in _TYPES_BY_LENGTH:
+        return f"{_TYPES_BY_LENGTH[len(checksum)]}={checksum}"
+    return re.sub(r"^sha(\d)", r"sha-\1", checksum.replace(":", "=", 1))
 
 
 def start_hash(checksum: str, size: int) -> tuple[hashlib._Hash, str]:

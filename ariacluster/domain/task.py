@@ -465,6 +465,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """A number that is part of the signature of the task's share links. Raising it revokes them."""
     shared_until: int = 0
     """When the last share link to the task's files expires, in ms since the epoch."""
+    share_key: int = 0
+    """A hash of the key that has signed these links, which end with that key; 0 if it is unknown."""
     hidden: bool = False
     """Whether an aria2 client has cleared the task from its list; see the command `Dismiss`."""
     copies: tuple[Copy, ...] = ()
@@ -494,6 +496,10 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """For a group of the hub mirror: whether a user has ever copied or moved it. See `is_cache`."""
     created_at: int
     updated_at: int
+
+    def shared_with_key_until(self, key: int) -> int:
+        """Return `shared_until`, or 0 if the links are known to have another `share_key`."""
+        return 0 if key and self.share_key not in (0, key) else self.shared_until
 
     @property
     def is_group(self) -> bool:

@@ -13,8 +13,11 @@ from ariacluster.domain.settings import DEFAULT_UPLINK
 _THOUSANDS = re.compile(r"[1-9][0-9]{0,2}(?:[.,][0-9]{3})+")
 """Matches a number that has thousands separators in English or in German, such as `1,500` or `1.500`."""
 
-_CAP_SEPARATOR = re.compile(r"(?<![0-9]),|,(?![0-9])|,(?=[^,=]*=)")
-"""Matches a comma between two data caps. One between digits belongs to the number, unless a name such as `5g=` follows."""
+_CAP_SEPARATOR = re.compile(r"(?<![0-9]),|,(?![0-9])|,(?=[^,=]*=)|(?<=[0-9]{4}),")
+"""Matches a comma between two data caps.
+
+One between digits belongs to the number, unless a name such as `5g=` follows, or a plain number of bytes precedes it.
+"""
 
 _CAP_IN_NAME = re.compile(r"[0-9] ?[kmgtp]i?b[ ;]", re.IGNORECASE)
 """Matches in the name of an uplink if a comma is missing before it, as in `1 TB lte=20 GB`."""

@@ -189,3 +189,33 @@ async def test_actions_end_when_their_node_dies(browser: Browser, tmp_path: Path
             await button(dialog.page, "Cancel").click()
             await expect(dialog.page).not_to_have_url(re.compile(f":{own.ui_port}/"))
         assert (await ask(leader, "GET", "/settings"))["speed_limit"] == 0
+
+
+@pytest.mark.slow
+async def test_enter_twice_runs_once(still: BusySite, browser: Browser, tmp_path: Path) -> None:
+    async with tab_of(still, browser, tmp_path) as tab:
+        for control in CONTROLS.values():
+            writes_before = len(actions_sent_to(still))
+            await (await control.prepare(tab)).press("Enter", delay=150)
+            await tab.page.keyboard.press("Enter")
+            await check_done_once(tab, still, control, writes_before)
+
+
+@pytest.mark.slow
+@pytest.mark.own_access
+async def test_new_token_outlasts_a_restart_of_its_node(browser: Browser, tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1, web_apps=True) as cluster:
+        [node] = cluster.nodes
+        async with visiting(browser, f"http://localhost:{node.ui_port}") as tab:
+            page = await tab.open("/settings")
+            page.on("dialog", lambda question: question.dismiss())
+            await page.get_by_role("button", name="Create token").first.click()
+            await page.locator("dialog [name=name]").fill("sonarr")
+            await page.locator("dialog button[type=submit]").click()
+            await expect(page.locator("dialog .ac-code")).to_be_visible()
+            await node.stop()
+            await node.start("--no-mdns")
+            await expect(page.locator(".ac-connection")).to_contain_text("reload the page")
+            await expect(page.locator("dialog .ac-code")).to_be_visible()
+            await button(page, "Reload").click()
+            await expect(page.locator("dialog, .ac-connection")).to_have_count(0)

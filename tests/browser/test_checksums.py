@@ -37,7 +37,7 @@ async def test_checksum_is_corrected_or_dropped_in_a_dialog(tmp_path: Path, brow
                 await field.fill("sha-256=12")
                 await field.press("Enter")
                 await expect(dialog.locator(".ac-field-error")).to_contain_text("TYPE=HEX")
-                await field.fill(right)
+                await field.fill(origin.sha256(path).upper())
                 await field.press("Enter")
             else:
                 await dialog.get_by_role("button", name="Drop checksum").click()

@@ -106,3 +106,24 @@ async def test_click_beside_a_new_token_keeps_it(tab: Watched) -> None:
     await expect(token).to_be_visible()
     await button(page, "Close").click()
     await expect(page.locator("dialog")).to_have_count(0)
+
+
+async def test_checksum_is_not_dropped_for_a_second_link(tab: Watched, still: BusySite) -> None:
+    page, before = await tab.open("/"), len(still.state.tasks)
+    await page.evaluate(PASTE, "http://a.example/first.iso")
+    await button(page, "More options").click()
+    await page.get_by_label("Checksum").fill("a" * 64)
+    await page.locator("textarea[name=text]").fill("http://a.example/first.iso\nhttp://a.example/second.iso")
+    await page.locator("dialog button[type=submit]").click()
+    await expect(page.locator(".ac-field-error")).to_contain_text("only for a single link")
+    assert len(still.state.tasks) == before
+
+
+async def test_typed_link_replaces_a_restored_draft(tab: Watched) -> None:
+    page = await tab.open("/")
+    await page.evaluate(PASTE, "http://a.example/first.iso")
+    await button(page, "Close").click()
+    await page.locator(".ac-add").click()
+    await expect(page.locator("textarea[name=text]")).to_have_value("http://a.example/first.iso")
+    await page.keyboard.insert_text("http://a.example/second.iso")
+    await expect(page.locator("textarea[name=text]")).to_have_value("http://a.example/second.iso")

@@ -107,6 +107,14 @@ async def test_history_of_a_torrent_has_its_seeding(cluster: nodes.Cluster, brow
         [task] = await ask(node, "GET", "/tasks")
         page = await tab.open(f"/downloads/{task['id']}")
         await expect(page.locator(".ac-task-history")).to_contain_text(f"{node.name} started seeding film")
+        # The dialog leaves the ratio alone, which has changed since it was opened.
+        await page.locator(".ac-task-top .ac-menu > button").click()
+        await page.get_by_role("menuitem", name="Edit seeding").click()
+        await page.locator("[name=seed-time]").fill("2 h")
+        await ask(node, "PATCH", f"/tasks/{task['id']}", {"options": {"seed-ratio": "50"}})
+        await page.locator("dialog button[type=submit]").click()
+        await expect(page.locator("dialog")).to_have_count(0)
+        assert (await ask(node, "GET", f"/tasks/{task['id']}"))["options"]["seed-ratio"] == "50"
         await page.get_by_role("button", name="Stop seeding").click()
         await expect(page.locator(".ac-task-history")).to_contain_text(f"{node.name} stopped seeding film")
 

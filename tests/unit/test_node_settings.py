@@ -115,7 +115,7 @@ def test_environment_values_are_parsed_by_type() -> None:
         ("port = 70000", "port"),
         ("node_timeout = 1", "node_timeout"),
         ('log_level = "loud"', "log_level"),
-        ('join = "one"', "join"),
+        ("join = 1", "join"),
         ('join = ["a b"]', "join"),
         ('cluster = "two words"', "cluster"),
         ('cluster = ""', "cluster"),
@@ -237,6 +237,25 @@ def test_choices_may_have_any_case(tmp_path: Path) -> None:
     settings = node_settings.load({"log_format": "JSON"}, {"ARIACLUSTER_LOG_LEVEL": "Debug"}, file)
     assert (settings.machine, settings.hf_cache, settings.name) == ("server", "off", "Server")
     assert (settings.log_format, settings.log_level) == ("json", "debug")
+
+
+def test_durations_and_lists_may_be_text(tmp_path: Path) -> None:
+    file = write_config(tmp_path, 'forget_after = "7d"\nnode_timeout = "10 s"\njoin = "nas:8000, pi:8000"')
+    settings = node_settings.load({}, {}, file)
+    assert (settings.forget_after, settings.node_timeout, settings.join) == (604_800, 10, ["nas:8000", "pi:8000"])
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ('download_limit = "5M"', "node set NODE --download-limit"),
+        ("slots = " + "9" * 5000, "too long"),
+        ("join = " + "[" * 2000, "nested too deeply"),
+    ],
+    ids=["limit of a node", "long number", "deep list"],
+)
+def test_odd_file_gets_advice(tmp_path: Path, text: str, advice: str) -> None:
+    assert advice in load_error({}, {}, write_config(tmp_path, text)).detail
 
 
 def test_tags_are_read_alike_from_every_source(tmp_path: Path) -> None:

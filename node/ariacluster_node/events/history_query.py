@@ -142,7 +142,7 @@ class HistoryService:
 def parse_kind(name: str, *, field: str = "kind") -> Kind:
     """Return the kind of event with this name. Raises `InvalidInput` for the request's `field` if the name is unknown."""
     try:
-        return Kind(api_kind(name))
+        return Kind(api_kind(name.lower()))
     except ValueError:
         valid = ", ".join(map(shown_kind, Kind))
         raise InvalidInput("request.kind", name=repr(name), valid=valid, field=field) from None

@@ -18,7 +18,8 @@ from ariacluster.domain.errors import Conflict, NotFound, NotReady
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, Task, name_of
 from ariacluster_node.peers.status_report import StatusReport
-from ariacluster_node.state.commands import RecordShare, RevokeLinks
+from ariacluster_node.state.commands import RecordShare, RevokeLinks, required_version
+from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
@@ -57,7 +58,10 @@ class ShareLinks:
         if not (task.is_group and file):
             file = _check_finished(task, file)
         expires_at = self._clock.now() // 1000 + seconds
-        await self._replica.change(RecordShare(task.id, expires_at * 1000))
+        record = RecordShare(task.id, expires_at * 1000, short_hash(self._key()))
+        if any(member.command_version < required_version([record]) for member in self._replica.state.members.values()):
+            record = RecordShare(task.id, record.until)
+        await self._replica.change(record)
         content = _CONTENT.pack(bytes.fromhex(task.id), file, expires_at)
         signature = self._sign(content, task, _version_of(task, file))
         return urlsafe_b64encode(content + signature).decode().rstrip("="), expires_at * 1000

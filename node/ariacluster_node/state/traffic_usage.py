@@ -73,6 +73,7 @@ def used_since(days: Iterable[DayUsage], first: str) -> Counter[str]:
 def cap_of(text: str, uplink: str) -> int:
     """Return the bytes per month that the setting `data_cap` allows this uplink; 0: no cap."""
     try:
-        return read_data_caps(text).get(uplink, 0)
+        # The stored setting has no decimal commas.
+        return read_data_caps(text.replace(",", ", ")).get(uplink, 0)
     except InvalidInput:
         return 0

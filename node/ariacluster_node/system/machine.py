@@ -6,6 +6,7 @@ import re
 import socket
 import threading
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import Protocol
 
@@ -58,6 +59,8 @@ class LocalMachine:
         # thread, and these calls come from a pool of threads.
         self._cpu_before: tuple[float, float] | None = None
         self._lock = threading.Lock()
+        # Looking up the id may wake the disk, so that is repeated only when the size shows that another one is mounted.
+        self._disk_id = lru_cache(maxsize=1)(lambda _size: disk_id(self._folder))
 
     async def stats(self) -> SystemStats:
         """Return the current values. `cpu` is the mean since the last call, and 0 at first."""
@@ -68,7 +71,7 @@ class LocalMachine:
         with self._lock:
             cpu = self._cpu()
         memory = psutil.virtual_memory().percent
-        return SystemStats(disk_free=free, disk_total=total, cpu=cpu, memory=memory, disk_id=disk_id(self._folder))
+        return SystemStats(disk_free=free, disk_total=total, cpu=cpu, memory=memory, disk_id=self._disk_id(total))
 
     def _cpu(self) -> float:
         times = psutil.cpu_times()

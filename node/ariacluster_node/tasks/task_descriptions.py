@@ -43,6 +43,7 @@ from ariacluster_node.state.file_locations import (
     is_wanted_in,
     keeping_folders,
     senders_of,
+    short_hash,
     size_of,
     surviving_keepers,
 )
@@ -112,7 +113,10 @@ class TaskResources:
         return replace(resource, **fields) if fields else resource
 
     def _share_fields(self, task: Task) -> dict[str, Any]:
-        return {"shared_until": to_datetime(task.shared_until)} if task.shared_until > self.now else {}
+        lock = self._state.lock
+        if task.shared_until > self.now and task.shared_with_key_until(short_hash(lock.signing_key) if lock else 0):
+            return {"shared_until": to_datetime(task.shared_until)}
+        return {}
 
     def _describe_standalone(self, task: Task) -> tuple[str, dict[str, Any]]:
         """Return a message about how standalone mode affects the task (empty if there is none), and the fields about it."""

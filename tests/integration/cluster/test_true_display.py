@@ -9,6 +9,7 @@ import pytest
 from ariacluster.client.events import EventStream
 from ariacluster.protocol.cluster_resources import HistoryEntry
 from ariacluster.protocol.events import History, Provisional
+from tests.integration.files.steps import ask, download, task_when
 from tests.support import nodes
 from tests.support.cli import ariacluster, launch
 from tests.support.nodes import Node
@@ -90,3 +91,19 @@ async def test_followed_events_print_a_download_without_leader_once(tmp_path: Pa
         finally:
             follower.terminate()
             await follower.communicate()
+
+
+async def test_download_is_not_shared_after_new_keys(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path) as cluster, origin.serving() as server:
+        node = await cluster.leader()
+        other = next(one for one in cluster.nodes if one is not node)
+        task = await download(node, server.url("/bytes/100/shared.bin"))
+        path = f"/tasks/{task['id']}"
+        week = await ask(node, "POST", f"{path}/share", {"expires_in": 7 * 86_400})
+        await ask(node, "POST", f"{path}/share", {"expires_in": 60})
+        assert (await ask(node, "GET", path))["shared_until"] == week["expires_at"]
+
+        await ask(node, "DELETE", f"/nodes/{other.name}?force=true")
+        await task_when(node, task, lambda shown: shown["shared_until"] is None, "the links have ended")
+        hour = await ask(node, "POST", f"{path}/share", {"expires_in": 3_600})
+        assert (await ask(node, "GET", path))["shared_until"] == hour["expires_at"]

@@ -74,6 +74,7 @@ def test_wrong_speed_is_refused_with_its_cause(text: str, code: str) -> None:
         ("", {}),
         ("900, lte=900", {"default": 900, "lte": 900}),
         ("900,5g=1kB", {"default": 900, "5g": 1000}),
+        ("lte=20000000000,1TB", {"lte": 2 * 10**10, "default": 10**12}),
         ("lte=1,5 kB", {"lte": 1500}),
         ("1,5kB,4g modem=2,5kB", {"default": 1500, "4g modem": 2500}),
     ],

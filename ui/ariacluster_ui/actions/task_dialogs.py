@@ -303,12 +303,14 @@ class TaskDialogs(TaskActions):
     def seed(self, task: TaskResource) -> None:
         """Open the dialog with the limits of a downloaded torrent's seeding. It starts the seeding, if that has ended."""
         action = "edit_seeding" if task.seeding else "start_seeding"
-        client = self._layout.store.client
+        client, known = self._layout.store.client, task.options
 
         async def change(values: dict[str, Any]) -> TaskResource:
-            # An earlier try with limits that were too low has already changed the options.
-            options = (await client.task(task.id)).options
-            edited = await client.edit(task.id, TaskPatch(options=parse_limits(values, options)))
+            nonlocal known
+            changes = parse_limits(values, known)
+            edited = await client.edit(task.id, TaskPatch(options=changes))
+            # The dialog stays open if the limits are too low, and its next try starts from them.
+            known = {name: value for name, value in {**known, **changes}.items() if value is not None}
             try:
                 return edited if task.seeding else await client.run_action(task.id, "start-seeding")
             except InvalidTransition:

@@ -26,6 +26,7 @@ export const state = reactive({
   history: [], // the rows of the latest history entries, the newest first
   speedHistory: { time: 0, down: [], up: [], lan: [], nodes: {} }, // last five minutes, one point per second
   backgroundSpeed: null, // the download speed while the tab is hidden and gets no summary; otherwise null
+  isExpired: false, // whether the server has forgotten this page, after a restart or a long outage
   socketConnected: true, // whether the WebSocket to the web app's server is open
   disconnectedAt: 0,
   ticket: "", // the secret with which this page logs in at another node if its own fails (ariacluster_ui/tickets.py)
@@ -247,6 +248,7 @@ export function watchSocket() {
   socket.on("disconnect", () => disconnect(Date.now()));
   // The connection may have broken before this function has found the socket.
   socket.on("connect_error", () => disconnect(Date.now()));
+  socket.on("connect_error", () => (state.isExpired = !socket.active));
   socket.on("disconnect", checkLogin);
   socket.on("connect_error", checkLogin);
 }

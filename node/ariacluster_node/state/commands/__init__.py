@@ -164,6 +164,8 @@ def _version_of(command: Command) -> int:
         return 4 if has_additions else 1
     if isinstance(command, Redirect) and command.keeps_tags:
         return 4
+    if isinstance(command, RecordShare) and command.key:
+        return 4
     if isinstance(command, RecordIncident) and command.kind in SEEDING_KINDS:
         return 4
     return COMMAND_SINCE.get(type(command), 1)

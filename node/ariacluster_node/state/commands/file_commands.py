@@ -128,6 +128,8 @@ class RecordShare(msgspec.Struct, frozen=True, tag="record_share"):
 
     task: str
     until: int
+    key: int = 0
+    """See `Task.share_key`."""
 
 
 class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):

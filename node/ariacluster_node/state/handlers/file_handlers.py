@@ -412,8 +412,9 @@ def _use_origin(state: ClusterState, task: Task, command: UseOrigin, at: int) ->
 
 
 def _record_share(state: ClusterState, task: Task, command: RecordShare, _at: int) -> Outcome:
-    if command.until > task.shared_until:
-        state.put(replace(task, shared_until=command.until))
+    until = max(command.until, task.shared_with_key_until(command.key))
+    if (until, command.key) != (task.shared_until, task.share_key):
+        state.put(replace(task, shared_until=until, share_key=command.key))
     return None
 
 

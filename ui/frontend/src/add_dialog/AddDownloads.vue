@@ -43,6 +43,8 @@ const DEFAULTS = {
   check_existing: false,
 };
 const ALWAYS_VISIBLE = ["text", "deliver_to", "dir"]; // the fields outside "More options"
+// The fields that fit only some links, each with its error. A checksum must never be dropped without a word.
+const ONLY_FOR = { name: "add.only_for_many", out: "add.only_for_one", checksum: "add.only_for_one" };
 // The label of the submit button, by the status of the folder's preview.
 const FOLDER_LABELS = { unlisted: "folder.list", known: "task.do.sync" };
 const DRAG_EVENTS = ["dragenter", "dragover", "dragleave", "drop"];
@@ -208,6 +210,7 @@ export default {
         await this.$nextTick();
         this.folderOptions = this.$refs.folderOptions;
         this.$refs.text.focus();
+        this.$refs.text.select(); // A pasted link replaces the draft, instead of continuing its last line.
       }
       if (text) this.text = joinLines(this.text, text);
       this.checkText(); // The answer also says where the settings save downloads.
@@ -364,7 +367,11 @@ export default {
     send(force) {
       this.clearResult();
       const values = { ...this.values };
-      for (const name of ["name", "out", "checksum"]) if (!this.offered[name]) values[name] = "";
+      const field = Object.keys(ONLY_FOR).find((name) => values[name].trim() && !this.offered[name]);
+      if (field) {
+        this.submission.error = { field, text: t(ONLY_FOR[field]) };
+        return;
+      }
       if (!this.offered.login) values.user = values.password = "";
       if (values.not_before) values.not_before = new Date(values.not_before).toISOString();
       if (force) this.key = newKey();

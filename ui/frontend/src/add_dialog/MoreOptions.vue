@@ -31,7 +31,7 @@ export default {
 
 <template>
   <div class="ac-field-pair">
-    <label v-if="offered.name" class="ac-field ac-wide">
+    <label v-if="offered.name || values.name" class="ac-field ac-wide">
       <span>{{ t("add.group_name") }}</span>
       <input
         v-model="values.name"
@@ -40,12 +40,12 @@ export default {
       />
       <FieldNote name="name" :help="isFolder ? '' : t('add.group_name_help')" />
     </label>
-    <label v-if="offered.out" class="ac-field">
+    <label v-if="offered.out || values.out" class="ac-field">
       <span>{{ t("add.file_name") }}</span>
       <input v-model="values.out" v-bind="attributes('out')" :placeholder="t('add.file_name_default')" />
       <FieldNote name="out" />
     </label>
-    <label v-if="offered.checksum" class="ac-field">
+    <label v-if="offered.checksum || values.checksum" class="ac-field">
       <span>{{ t("add.checksum") }}</span>
       <input v-model="values.checksum" v-bind="attributes('checksum')" placeholder="sha-256=…" />
       <FieldNote name="checksum" />

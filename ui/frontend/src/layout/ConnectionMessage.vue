@@ -43,7 +43,7 @@ function explainSwitch() {
 }
 
 export default {
-  data: () => ({ clock: Date.now() / 1000, lostAt: 0, nodes: [] }),
+  data: () => ({ clock: Date.now() / 1000, lostAt: 0, nodes: [], isReloading: false }),
   computed: {
     // What is wrong with the connection and how old the data is, or null.
     error() {
@@ -53,11 +53,14 @@ export default {
       return null;
     },
     ageText() {
+      if (state.isExpired) return t("connection.expired");
       const { age } = this.error;
       return age === null ? t("connection.retrying") : t("connection.age", { age: format.duration(age) });
     },
     // An open dialog covers the page, and nothing outside of it can be clicked.
     topDialog: () => state.modals.at(-1)?.$el,
+    hasInput: () => !!state.unsavedSettings || state.modals.some((modal) => modal.precious),
+    isExpired: () => state.isExpired,
     knowsNodes: () => state.summary.nodes_total > 0,
     isLost() {
       return !!this.error;
@@ -75,17 +78,28 @@ export default {
     },
   },
   mounted() {
+    addEventListener("beforeunload", this.askBeforeLeaving);
     this.timer = setInterval(() => {
       if (this.isLost) this.clock = Date.now() / 1000;
     }, 1000);
   },
   unmounted() {
+    removeEventListener("beforeunload", this.askBeforeLeaving);
     clearInterval(this.timer);
     clearInterval(this.search);
   },
   methods: {
     t,
     pageOn,
+    // NiceGUI reloads a page that the server has forgotten. Input may have passwords, so it is kept only in memory.
+    askBeforeLeaving(event) {
+      const wouldLoseInput = state.socketConnected ? state.unsavedSettings : this.hasInput;
+      if (wouldLoseInput && !this.isReloading) event.preventDefault();
+    },
+    reload() {
+      this.isReloading = true;
+      location.reload();
+    },
     async findNodes() {
       const lostFor = () => Date.now() / 1000 - this.lostAt;
       if (lostFor() < SEARCH_AFTER_S) return;
@@ -103,7 +117,7 @@ export default {
       this.nodes = others.filter((_, i) => found[i]).slice(0, MAX_OFFERED);
       // Switching would lose unsaved input.
       // Behind a reverse proxy, the other nodes' own addresses may be the wrong ones.
-      const mustStay = prefix || state.unsavedSettings || state.modals.some((modal) => modal.precious);
+      const mustStay = prefix || this.hasInput;
       if (this.nodes.length && !mustStay && lostFor() > SWITCH_AFTER_S) location.replace(pageOn(this.nodes[0]));
     },
   },
@@ -116,6 +130,7 @@ export default {
       <div v-if="error" class="ac-connection" role="alert">
         <i class="ac-dot ac-dot-error"></i>
         <span><b>{{ error.text }}</b> {{ ageText }}</span>
+        <button v-if="isExpired" type="button" class="ac-button" @click="reload">{{ t("connection.reload") }}</button>
         <a v-for="node in nodes" :key="node.id" class="ac-button" :href="pageOn(node)">
           {{ t("connection.continue", { node: node.name }) }}
         </a>

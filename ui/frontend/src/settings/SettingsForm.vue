@@ -50,10 +50,6 @@ function difference(form, values) {
   return Object.fromEntries(Object.entries(form).filter(changed));
 }
 
-// Make the browser ask before a reload loses unsaved edits. They may contain passwords, so they are kept only in
-// memory, where they survive a visit to our other pages.
-addEventListener("beforeunload", (event) => state.unsavedSettings && event.preventDefault());
-
 export default {
   mixins: [formMixin],
   components: { FormError, Icon, SettingsSection },
