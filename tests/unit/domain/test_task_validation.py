@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.aria2_options import OPTIONS
+from ariacluster.domain.checksums import normalize_checksum
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task_spec import Priority, TaskSpec
 
@@ -131,7 +132,7 @@ def check(**fields: Any) -> TaskSpec:
         ({"headers": ["A: b"] * (task_validation.MAX_HEADERS + 1)}, "headers"),
         # checksum
         ({"checksum": ""}, "checksum"),
-        ({"checksum": SHA256}, "checksum"),
+        ({"checksum": SHA256[:-1]}, "checksum"),
         ({"checksum": "sha-256="}, "checksum"),
         ({"checksum": "sha-256=" + SHA256[:-1]}, "checksum"),
         ({"checksum": "sha-256=" + "g" * 64}, "checksum"),
@@ -431,3 +432,15 @@ def test_validated_task_passes_validation_again() -> None:
     task_validation.check_before_download("0123456789abcdef", spec)
     with pytest.raises(InvalidInput):
         task_validation.check_before_download("../../../x", spec)
+
+
+@pytest.mark.parametrize(
+    ("typed", "stored"),
+    [
+        (f" {SHA256.upper()} ", f"sha-256={SHA256}"),
+        (f"sha256:{SHA256}", f"sha-256={SHA256}"),
+        ("a" * 32, f"md5={'a' * 32}"),
+    ],
+)
+def test_checksum_may_be_pasted_as_sites_show_it(typed: str, stored: str) -> None:
+    assert normalize_checksum(typed) == stored
