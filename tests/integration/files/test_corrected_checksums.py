@@ -95,13 +95,13 @@ async def test_dropped_checksum_completes_without_another_download(
 ) -> None:
     path, url = "/bytes/2000000/dropped.iso", f"http://{cluster.nodes[0].address}"
     task = await refused(cluster, origin.url(path, **options), headers=["Authorization: Bearer secret"])
-    shown = (await ariacluster("show", task["id"], url=url)).out
+    requests, shown = origin.requests[path], (await ariacluster("show", task["id"], url=url)).out
     assert f"ariacluster edit {task['id']} --checksum" in shown
     await ariacluster("edit", task["id"], "--checksum", "", url=url)
     [task] = await cluster.finished([task["id"]])
     assert await content_of(cluster, task) == origin.body(path)
     assert task["name"].startswith("named" if "disposition" in options else "dropped")
-    assert origin.requests[path] == 1
+    assert (task["attempt"], origin.requests[path]) == (2, requests)
 
 
 @pytest.mark.slow
