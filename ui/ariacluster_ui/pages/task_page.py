@@ -186,8 +186,8 @@ class TaskPage:
         """Send the browser the task's history, if the cluster's history has a new entry that may concern it."""
         store = self._layout.store
         # An entry about several tasks doesn't name them all, so it may concern this one.
-        concerning = [one for one in (*store.history, *store.provisional) if one.task == task.id or one.count > 1]
-        version = concerning[-1:]
+        known = (*store.history, *store.provisional)
+        version = [entry for entry in known if entry.task == task.id or entry.count > 1][-1:]
         if version == self._history_version:
             return
         entries = await self._layout.store.client.history(task=task.id, limit=MAX_HISTORY)
